@@ -25,7 +25,6 @@ from sunder.checkers.obligations import (
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.verdict import Anomaly, Checker, Valid, Verdict
 from sunder.harness.common.errors import NoProgress, refuse_unknown
-from sunder.harness.judging.file_system import mark_harsh_losses
 from sunder.history.history import History
 from sunder.history.op import FAILURE, NEMESIS, Header
 
@@ -93,7 +92,6 @@ def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | N
     first = min((each for each in failures if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
     doubts = [*departures.list_doubts(history), *gaps.list_doubts(history)]
-    verdicts = [mark_harsh_losses(history, each) for each in verdicts]
     return decide(header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=doubts)
 
 

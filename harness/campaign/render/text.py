@@ -14,7 +14,6 @@ from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.core.logs.log_lines import flatten
-from sunder.harness.judging.file_system import HARSH
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import run_folder
 from sunder.harness.results.environment import commit_of
@@ -136,7 +135,7 @@ def noun(entry: Entry) -> str:
 
 def title(entry: Entry) -> str:
     """Returns the short name of an entry, such as `Lost write after power-loss`. That of an alarm says where it was raised."""
-    failure, words = entry.failure, message(entry).replace(f" ({HARSH})", "").partition(": ")[0]
+    failure, words = entry.failure, message(entry).partition(": ")[0]
     is_about_one_run = len(words) > TITLE_MAX or re.search(r"\b[a-z]?\d", words)
     if is_about_one_run or not entry.is_failure:
         words = re.sub("[-_]", " ", f"{failure.checker}: {failure.kind}")
@@ -146,7 +145,7 @@ def title(entry: Entry) -> str:
         words += f" after {' and '.join(entry.needs.faults)}"
     elif entry.clue:
         words += f" with “{cut(entry.clue, TITLE_MAX)}”"
-    words = cut(printable(words), 2 * TITLE_MAX) + (f" ({HARSH})" if HARSH in message(entry) else "")
+    words = cut(printable(words), 2 * TITLE_MAX)
     return f"{words[:1].upper()}{words[1:]}"
 
 

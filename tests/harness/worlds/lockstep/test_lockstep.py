@@ -398,12 +398,13 @@ def test_dlv_follows_the_go_example_through_a_restart_and_changes_nothing(tmp_pa
 
 
 @pytest.mark.slow
-def test_a_lost_name_is_a_clue_and_the_headline_says_that_ext4_may_have_kept_it(place: Path) -> None:
+def test_a_lost_name_is_a_clue_and_only_the_details_mention_the_file_system(place: Path) -> None:
     server = place / "tiny_store.py"
     server.write_text(server.read_text().replace("    os.fsync(os.open(data, os.O_RDONLY))\n", ""))
     (place / "faults.yaml").write_text(POWER_LOSS.replace("0.6s", "0.5s"))
     printed = sunder(f"{RUN} --time 1s --faults faults.yaml --file-system posix --no-synced-start", place, 1)
-    assert "Lost write (may need a harsher file system than ext4): " in printed
+    assert "Lost write: " in printed and "harsher" not in printed
+    assert "unsynced names were lost, as POSIX allows" in printed
     assert "the disk of n1 undoes the creation of log" in printed
 
 
