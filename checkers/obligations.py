@@ -19,6 +19,7 @@ from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
 from sunder.history.op import Header
+from sunder.history.own_keys import is_own_key
 
 
 class Status(StrEnum):
@@ -235,7 +236,8 @@ def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bo
 
 def _importance(verdict: Verdict) -> tuple[bool, ...]:
     """Crashes and alarms come first, because other anomalies are often their consequences. Lost data comes next,
-    and then members that differ, because both last longer than a wrong answer.
+    and then members that differ, because both last longer than a wrong answer. Otherwise, the workload's keys
+    come before sunder's own.
     """
     found = find_checker(verdict.checker).finds if verdict.fails else ""
     return (
@@ -245,6 +247,7 @@ def _importance(verdict: Verdict) -> tuple[bool, ...]:
         not (verdict.fails and verdict.loses and found != "delivery"),
         found != "loss",
         found != "divergence",
+        verdict.fails and any(is_own_key(each.key) for each in verdict.anomalies[:1]),
     )
 
 

@@ -12,8 +12,9 @@ import msgspec
 
 from sunder.checkers.scope import Scope
 from sunder.history.errors import GARBLED
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
+from sunder.history.own_keys import is_own_key
 
 T = TypeVar("T")
 
@@ -87,6 +88,11 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     def proof(self) -> tuple[int, ...]:
         """The witness without its context."""
         return tuple(i for i in self.witness if i not in self.context)
+
+    @property
+    def is_loss(self) -> bool:
+        """Whether it means lost data."""
+        return self.kind in LOST or self.newer_value == "gone"
 
 
 class Proof(msgspec.Struct, frozen=True):
@@ -363,19 +369,24 @@ class Findings:
     def __init__(self, rank: Sequence[str]) -> None:
         self.rank = rank
         self.kinds = Counter[str]()
-        self._kept: list[tuple[tuple[bool, int, list[int]], Callable[[], Anomaly]]] = []
+        self._kept: list[tuple[tuple[bool, int, bool, list[int]], Callable[[], Anomaly]]] = []
 
-    def add(self, kind: str, witness: Iterable[int], explain: Callable[..., Anomaly], *of: Any) -> None:
-        """Adds an anomaly. `explain(*of)` describes it, but is called only if the verdict shows the anomaly."""
+    def add(
+        self, kind: str, witness: Iterable[int], explain: Callable[..., Anomaly], *of: Any, key: Any = None
+    ) -> None:
+        """Adds an anomaly. `explain(*of)` describes it, but is called only if the verdict shows the anomaly.
+
+        With `key`, anomalies on sunder's own keys make room for those of the workload.
+        """
         self.kinds[kind] += 1
-        place = kind not in LOST, self.rank.index(kind), sorted({*witness})
+        place = kind not in LOST, self.rank.index(kind), is_own_key(key), sorted({*witness})
         self._kept.append((place, partial(explain, *of)))
         if len(self._kept) > 50 * ANOMALIES_MAX:
             self._drop()
 
     def include(self, anomalies: Iterable[Anomaly]) -> None:
         for each in anomalies:
-            self.add(each.kind, each.witness, _keep_anomaly, each)
+            self.add(each.kind, each.witness, _keep_anomaly, each, key=each.key)
 
     def _drop(self) -> None:
         in_order = sorted(self._kept, key=lambda each: each[0])
@@ -384,6 +395,30 @@ class Findings:
     def worst(self) -> list[Anomaly]:
         self._drop()
         return [explain() for _, explain in self._kept]
+
+
+def is_about_own_operations(history: History, anomaly: Anomaly) -> bool:
+    """Whether an anomaly concerns only what sunder adds to the workload: its own keys, or its writes after the heal."""
+    return is_own_key(anomaly.key) or min(anomaly.witness, default=0) > history.phases.get("heal", NEVER)
+
+
+def _sort_anomalies(
+    history: History, checker: Checker | str, anomalies: list[Anomaly], kinds: Counter[str]
+) -> list[Anomaly]:
+    """Puts lost data first, and then the workload's operations before sunder's own. The first anomaly is the headline.
+
+    All kinds of lost data are one symptom (harness/judging/failure.py), so the most common one leads. Other kinds keep
+    their rank, because the first of them names the failure.
+    """
+    if isinstance(checker, str) or not checker.rank:
+        return sorted(anomalies, key=lambda a: (a.kind not in LOST, is_own_key(a.key)))
+
+    def place(a: Anomaly) -> tuple[Any, ...]:
+        is_own = is_about_own_operations(history, a) if checker.subject == "answers" else is_own_key(a.key)
+        common = kinds[a.kind] if a.kind in LOST else 0
+        return not a.is_loss, is_own, -common, checker.rank.index(a.kind), a.witness
+
+    return sorted(anomalies, key=place)
 
 
 def conclude(
@@ -411,13 +446,10 @@ def conclude(
     kinds: Counter[str] | None = None
     if isinstance(anomalies, Findings):
         kinds, anomalies = anomalies.kinds, anomalies.worst()
-    anomalies = (
-        sorted(anomalies, key=lambda a: (a.kind not in LOST, rank.index(a.kind), a.witness))
-        if rank
-        else sorted(anomalies, key=lambda a: a.kind not in LOST)
-    )
-    described = tuple(select_shown(anomalies, attrgetter("kind", "obligation")))
+    anomalies = [*anomalies]
     kinds = kinds or Counter(a.kind for a in anomalies)
+    anomalies = _sort_anomalies(history, checker, anomalies, kinds)
+    described = tuple(select_shown(anomalies, attrgetter("kind", "obligation")))
     more = kinds.total() - len(described)
     found: dict[str, Any] = {**(msgspec.to_builtins(counts) if counts else {}), **(evidence or {})}
     if rank:

@@ -67,7 +67,17 @@ class Durability(Checker):
                 wanted = min(_copies_wanted(put, asked), len(nodes))
                 has = {n: id in holds[n] for n in nodes}
                 if sum(has.values()) < wanted:
-                    found.add("too-few-copies", [put.index], _explain, history, put, has, wanted, measured)
+                    found.add(
+                        "too-few-copies",
+                        [put.index],
+                        _explain,
+                        history,
+                        put,
+                        has,
+                        wanted,
+                        measured,
+                        key=put.key,
+                    )
         undecided = ""
         if not counts.acknowledged:
             undecided = "no put of a lasting value was acknowledged, so none could be judged"

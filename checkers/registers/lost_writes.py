@@ -132,7 +132,7 @@ class LostWrites(Checker):
                 counts.lost_total += len(lost)
                 missing += [get_written_value(write) for write in lost if write.f != "delete"]
                 kind = "vanished" if value_found(finals[-1]) is None else "rolled-back"
-                found.add(kind, [lost[0].index], _explain_overwritten, register, kind, lost, finals)
+                found.add(kind, [lost[0].index], _explain_overwritten, register, kind, lost, finals, key=key)
         if not (undecided or counts.acknowledged):
             undecided.append("no write was acknowledged, so none could be lost")
         allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); guarantee `no lost writes` to judge this"
@@ -305,7 +305,9 @@ def _find_lww_losses(graph: Graph, state: _FinalState, lost: list[Any], found: F
     older = next(iter(_survivors(graph, state.visible(graph))[-1:]), None)
     kind = "vanished" if older is None else "clobbered-in-order"
     for id in lost:
-        found.add(kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, older, None)
+        found.add(
+            kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, older, None, key=graph.key
+        )
     return lost
 
 
@@ -343,7 +345,18 @@ def _find_causal_losses(graph: Graph, state: _FinalState, lost: list[Any], found
         else:
             other = next((o for o in survivors if o.invoke.value not in beside[id]), None)
             kind = "vanished" if other is None else "clobbered"
-        found.add(kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, other, saw.get(id))
+        found.add(
+            kind,
+            [graph.puts[id].index],
+            _explain_loss,
+            graph,
+            state,
+            kind,
+            id,
+            other,
+            saw.get(id),
+            key=graph.key,
+        )
     return frontier
 
 

@@ -10,7 +10,7 @@ It changes only how anomalies are ordered and described, never the verdict.
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from msgspec.structs import replace
@@ -19,7 +19,16 @@ from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.steps import describe_failpoint
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
-from sunder.checkers.verdict import LOST, OPERATIONS_MAX, Anomaly, Checker, Valid, Verdict, reason_of
+from sunder.checkers.verdict import (
+    LOST,
+    OPERATIONS_MAX,
+    Anomaly,
+    Checker,
+    Valid,
+    Verdict,
+    is_about_own_operations,
+    reason_of,
+)
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE
 from sunder.nemeses.harm import TO_FILES, Harm
@@ -39,9 +48,14 @@ def applies(history: History) -> bool:
 
 
 def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker: type[Checker]) -> Verdict:
-    """Puts the anomaly first that became visible first."""
+    """Puts the anomaly first that became visible first. Those of sunder's own operations count only if there are no others."""
     if len(verdict.anomalies) < 2:
         return verdict
+    has_clients = not is_about_own_operations(history, verdict.anomalies[0])
+
+    def select(anomalies: Iterable[Anomaly]) -> list[Anomaly]:
+        return [each for each in anomalies if not (has_clients and is_about_own_operations(history, each))]
+
     if checker.first_anomaly == "by-write":
         # The final reads show these losses, so only the time of the write says which one came first.
         heal = history.phases.get("heal", NEVER)
@@ -49,14 +63,14 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker
         def written_at(anomaly: Anomaly) -> int:
             return max((i for i in anomaly.proof if i < heal and anomaly.kind in LOST), default=NEVER)
 
-        first = min(verdict.anomalies, key=written_at)
+        first = min(select(verdict.anomalies), key=written_at)
         return replace(verdict, anomalies=(first, *(each for each in verdict.anomalies if each is not first)))
-    first = min(verdict.anomalies, key=lambda each: _visible_at(history, each))
+    first = min(select(verdict.anomalies), key=lambda each: _visible_at(history, each))
     # Most checkers describe only some of their anomalies, so an earlier one may be missing.
     low, high = 0, _visible_at(history, first)
     while low < high < len(history):
         middle = (low + high) // 2
-        earlier = judge(history.with_events(history.between(0, middle + 1))).anomalies
+        earlier = select(judge(history.with_events(history.between(0, middle + 1))).anomalies)
         if earlier:
             first, high = min(earlier, key=lambda each: _visible_at(history, each)), middle
         else:

@@ -16,6 +16,7 @@ from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.harness.core.spec.progress import Progress
 from sunder.history.generator import Ask
 from sunder.history.op import READER, Op
+from sunder.history.own_keys import PRELOAD
 from sunder.history.recorder import Recorder
 from sunder.workloads.connection import Connection, Definite, Indefinite
 
@@ -23,8 +24,6 @@ VALUE_BYTES = 100_000
 """The size of each value. Many databases refuse values of more than 1 MB."""
 
 MB = 1_000_000
-
-KEY = "preload{}"
 
 SAMPLE_MAX = 500
 """The number of values that are read back through each node. If there are more, the seed chooses a sample."""
@@ -135,7 +134,7 @@ def _open(session: Session, name: str, node: str) -> OwnClient:
 
 
 def _ask(f: str, number: int) -> Ask:
-    return Ask(f, KEY.format(number), number)
+    return Ask(f, PRELOAD.format(number), number)
 
 
 def _count(session: Session) -> int:

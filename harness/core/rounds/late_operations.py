@@ -15,6 +15,7 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import sequence, skip_operations
+from sunder.history.own_keys import AFTER_HEAL
 from sunder.workloads.pass_through import PassThrough
 
 RECOVERY_NS_MIN = 2_500_000_000
@@ -22,9 +23,6 @@ RECOVERY_NS_MIN = 2_500_000_000
 
 LATE = "late-{}"
 """The names of the clients that work after the heal."""
-
-NEW_KEY = "{}-after-heal"
-"""The name of a key that is used only after the heal."""
 
 FIRST = 1_000_000_000
 """The number of the first operation. It is so high that all written values are new."""
@@ -65,7 +63,7 @@ async def perform_every_kind(session: Session) -> list[str]:
                 break
             if is_direct and ask.f not in offered:
                 continue
-            done = await client.perform(replace(ask, key=NEW_KEY.format(ask.key)) if has_new_key else ask)
+            done = await client.perform(replace(ask, key=AFTER_HEAL.format(ask.key)) if has_new_key else ask)
             if done.key is not None and (overwrites or can_retire(workload)):
                 used.append(done.key)
             kind = kind_of_request(done.f, ask.value)

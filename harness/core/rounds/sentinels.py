@@ -11,13 +11,11 @@ from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import SECOND, Ask, Context, Generator, Step
+from sunder.history.own_keys import FIRST_SENTINEL
 from sunder.nemeses.fault import Action
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.target import nodes_in
 from sunder.workloads.keys import find_written_key
-
-FIRST = 800_000_001
-"""Sentinels are numbered from here. Their names look like those of canaries, which have proved that such keys work."""
 
 ACKNOWLEDGED, ATTEMPTS_MAX = 2, 8
 """Before each crash, clients write sentinels until so many are acknowledged, or so many were tried."""
@@ -78,7 +76,7 @@ class _Sentinels:
             or not find_written_key(ask, self._parts[ask.f].workload.final_f)
         ):
             return ask
-        self._tried.add(key := f"k{FIRST + self._count}")
+        self._tried.add(key := f"k{FIRST_SENTINEL + self._count}")
         self._count += 1
         return replace(ask, key=key)
 
