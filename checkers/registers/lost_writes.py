@@ -13,6 +13,7 @@ What may replace a write depends on the store. If it keeps siblings, only a writ
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -44,7 +45,7 @@ from sunder.checkers.verdict import (
     value_text,
 )
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import READER
+from sunder.history.op import READER, SETTLE
 
 
 class LossCounts(msgspec.Struct):
@@ -205,6 +206,7 @@ class _FinalState:
         hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
         self.pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
         self.unseen = silent_hint_holders(history)
+        self.first_fault = next((op.index for op in history.nemesis if op.f != SETTLE), NEVER)
         self._stores: set[str] = set() if history.header.has_quorums else _final_nodes(history)
 
     def snapshots(self, graph: Graph) -> Iterator[Reply]:
@@ -305,9 +307,7 @@ def _find_lww_losses(graph: Graph, state: _FinalState, lost: list[Any], found: F
     older = next(iter(_survivors(graph, state.visible(graph))[-1:]), None)
     kind = "vanished" if older is None else "clobbered-in-order"
     for id in lost:
-        found.add(
-            kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, older, None, key=graph.key
-        )
+        found.add(kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, older, key=graph.key)
     return lost
 
 
@@ -331,13 +331,10 @@ def _find_causal_losses(graph: Graph, state: _FinalState, lost: list[Any], found
                 break
     wanted = set(frontier)
     beside: dict[Any, set[Any]] = {id: set() for id in frontier}
-    saw: dict[Any, Reply] = {}
     for reply in graph.replies:
         left = visible.intersection(reply.ids)
         for id in wanted.intersection(reply.ids):
             beside[id] |= left
-            if reply.op.index != graph.puts[id].index:
-                saw.setdefault(id, reply)
     survivors = _survivors(graph, visible)
     for id in frontier:
         if id in below:
@@ -345,31 +342,20 @@ def _find_causal_losses(graph: Graph, state: _FinalState, lost: list[Any], found
         else:
             other = next((o for o in survivors if o.invoke.value not in beside[id]), None)
             kind = "vanished" if other is None else "clobbered"
-        found.add(
-            kind,
-            [graph.puts[id].index],
-            _explain_loss,
-            graph,
-            state,
-            kind,
-            id,
-            other,
-            saw.get(id),
-            key=graph.key,
-        )
+        found.add(kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, other, key=graph.key)
     return frontier
 
 
-def _explain_loss(
-    graph: Graph, state: _FinalState, kind: str, id: Any, other: Operation | None, saw: Reply | None
-) -> Anomaly:
-    """Describes a lost write. `other` wrote the value that is left instead, and `saw` returned the lost value."""
+def _explain_loss(graph: Graph, state: _FinalState, kind: str, id: Any, other: Operation | None) -> Anomaly:
+    """Describes a lost write. `other` wrote a value that is left at the end, perhaps long after the loss."""
     put = graph.puts[id]
     steps: list[Step] = [(put, "acknowledged, so it must stay until a newer value replaces it")]
     steps += [
         (o, f"final state: neither {id} nor a newer value that replaced it")
         for o in state.final_operations(graph)
     ]
+    saw, gone = _find_disappearance(graph, id)
+    context: list[Step] = [] if saw is None else [(saw.op, f"returned {id}, so the write had taken effect")]
     fate = "neither its value nor a newer one is left"
     if other is not None:
         left = other.invoke.value
@@ -378,13 +364,46 @@ def _explain_loss(
                 role = f"is back, although {id} had replaced it"
                 fate = f"the older value {left}, which it had replaced, is back"
             case "clobbered":
-                role = f"concurrent with {id}, so both must be kept as siblings"
-                fate = f"the concurrent value {left} overwrote it; both should have been kept as siblings"
+                role = f"concurrent with {id}, and left at the end"
+                fate = "it is gone: only concurrent values are left, and it should be their sibling"
+                if gone and (rival := _find_overwriter(graph, put, gone, state.first_fault)):
+                    value = rival.invoke.value
+                    fate = (
+                        f"the concurrent value {value} overwrote it; both should have been kept as siblings"
+                    )
+                    context = [(rival, f"concurrent with {id}, and the only other write at that time")]
+                    role = context[0][1] if rival is other else role
+                if gone:
+                    context.append((gone.op, f"from here on, no answer shows {id}"))
             case _:
                 role = "is older, but its value is still there"
-                fate = f"the older value {left} replaced it"
+                fate = f"the older value {left} is left in its place"
         shows = next(snapshot.op for snapshot in state.snapshots(graph) if left in snapshot.ids)
         steps += [(other, role), (shows, f"shows {left}")]
-    context: list[Step] = [] if saw is None else [(saw.op, f"returned {id}, so the write had taken effect")]
     message = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"
     return anomaly(kind, graph.key, message, steps, context=context)
+
+
+def _find_disappearance(graph: Graph, id: Any) -> tuple[Reply | None, Reply | None]:
+    """Returns the last reply to another request that shows a value, and the first reply from which on none shows it."""
+    put = graph.puts[id]
+    showing = [each for each in graph.replies if id in each.ids and each.op is not put]
+    since = max([put.end, *(each.end for each in showing)])
+    later = (each for each in graph.replies if each.op.index > since)
+    return next(reversed(showing), None), min(later, key=attrgetter("end"), default=None)
+
+
+def _find_overwriter(graph: Graph, put: Operation, gone: Reply, first_fault: int) -> Operation | None:
+    """Returns the put that has overwritten another one, if nothing else can explain why the reply `gone` lacks it.
+
+    Any fault may destroy or delay a write, and any write without an answer may take effect late.
+    """
+    if first_fault < gone.end or put.invoke.meta.get("ttl_seconds"):
+        return None
+    older = graph.closure([put.invoke.value])
+    writes = [*(each for id, each in graph.puts.items() if each.possible and id not in older), *graph.deletes]
+    match [each for each in writes if put.index < each.end and each.index < gone.end]:
+        case [only] if only.f == "put" and gone.ids == (only.invoke.value,):
+            return None if graph.descent(only.invoke.value, put.invoke.value) else only
+        case _:
+            return None

@@ -81,10 +81,10 @@ def test_the_last_observations_decide_what_is_left(later: list[Events], expected
     assert sum_up(judge("lost_writes", put(1), primaries("n1", "n2"), *later)) == expected
 
 
-def test_the_witness_has_the_put_its_first_reader_and_the_primary_replicas() -> None:
+def test_the_witness_has_the_put_its_last_reader_and_the_primary_replicas() -> None:
     scene = put(1), get(1), get(1), replica("n1"), replica("n2"), primaries("n2")
     [found] = judge("lost_writes", *scene).anomalies
-    assert (sorted(found.proof), found.context) == ([0, 8], (2,))
+    assert (sorted(found.proof), found.context) == ([0, 8], (4,))
     [found] = judge("lost_writes", put(1), final(), final()).anomalies
     assert sorted(found.proof) == [0, 4]
 
