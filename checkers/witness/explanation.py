@@ -1,7 +1,7 @@
 """Describes the witness of an anomaly in words: the few operations that prove it, and what each of them shows."""
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, cast
 
 from sunder.checkers.observations import find_primaries
@@ -9,8 +9,8 @@ from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, value_text
 from sunder.checkers.witness.subhistory import Source
-from sunder.history.history import History, Operation
-from sunder.history.op import NEMESIS, PROBE
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import HOLD, NEMESIS, PROBE
 
 OTHERS_SHOWN_MAX = 3
 """The maximum number of unrelated ids to list. If there are more, the text only says how many."""
@@ -51,13 +51,13 @@ def _request_text(op: Operation, format_ids: FormatIds) -> str:
         case "delete":
             return f"delete{key}{seen}"
         case "get" | "read":
-            return f"{first}{op.f}{of}"
+            return f"{first}{op.f}{of}{'' if value is None else f' with {_plain(value)}'}"
         case "watch":
             keys = key or f" all keys that begin with {op.invoke.meta.get('prefix')!r}"
             start = (
                 "from now" if value is None else f"after position {value}" if value else "from the beginning"
             )
-            return f"watch{keys} {start}"
+            return f"{first}watch{keys} {start}"
         case "remove":
             return f"remove {value} from{key}"
         case "cas":
@@ -69,7 +69,24 @@ def _request_text(op: Operation, format_ids: FormatIds) -> str:
             return " ".join((op.f, *cast("list[str]", value["nodes"])))
         case _:
             plain = "" if value is None or isinstance(value, dict) else f" {value}"
+            if value and isinstance(value, dict) and op.process not in (NEMESIS, PROBE):
+                plain = f" ({_plain(value)})"
             return f"{first}{op.f}{key}{plain}{_stage(op)}"
+
+
+def describe_options(meta: Mapping[str, Any], quorums: Mapping[str, Any] = {}) -> str:
+    """Names the options of a request that affect its result. `quorums` are those that it has by default.
+
+    >>> describe_options({"w": 3, "ttl_seconds": 2, "id": 7}, {"w": 2, "pw": 0}), describe_options({})
+    (' (W=3, TTL 2 s)', '')
+    """
+    asked = {name: meta.get(name, quorums.get(name)) for name in ("r", "pr", "w", "pw")}
+    parts = [f"{name.upper()}={value_text(number)}" for name, number in asked.items() if number]
+    if ttl_seconds := meta.get("ttl_seconds"):
+        parts.append(f"TTL {value_text(ttl_seconds)} s")
+    if isinstance(hold_ns := meta.get(HOLD), int) and 0 < hold_ns < NEVER:
+        parts.append(f"held for {hold_ns / 1e6:,.6g} ms")
+    return f" ({', '.join(parts)})" if parts else ""
 
 
 def _stage(op: Operation) -> str:
@@ -235,22 +252,20 @@ class WitnessText:
         return f"{self.request(op)} -> {self.result(op)}"
 
     def request(self, op: Operation) -> str:
-        if op.f == transaction.F and self._shared:
-            return transaction.read_transaction(op).about(self._shared)
         try:
-            return _request_text(op, self.ids) + self._quorum(op)
+            if op.f == transaction.F and self._shared:
+                return transaction.read_transaction(op).about(self._shared) + self._options(op)
+            return _request_text(op, self.ids) + self._options(op)
         except UNEXPECTED:
             return op.f
 
-    def _quorum(self, op: Operation) -> str:
-        """Says how many replicas a request to the built-in store waited for."""
-        if not self._quorums or op.f not in ("get", "put", "delete"):
-            return ""
-        if op.invoke.meta.get("final"):
+    def _options(self, op: Operation) -> str:
+        """For the built-in store, also says how many replicas a request waited for."""
+        if self._quorums and op.f == "get" and op.invoke.meta.get("final"):
             return " (from all primary replicas)"
-        names = ("r", "pr") if op.f == "get" else ("w", "pw")
-        asked = {name: op.invoke.meta.get(name, self._quorums.get(name)) for name in names}
-        return f" ({', '.join(f'{name.upper()}={number}' for name, number in asked.items() if number)})"
+        names = {"get": ("r", "pr"), "put": ("w", "pw"), "delete": ("w", "pw")}.get(op.f, ())
+        held = {HOLD: op.meta[HOLD]} if HOLD in op.meta else {}  # a lock has it in the answer
+        return describe_options(op.invoke.meta | held, {name: self._quorums.get(name) for name in names})
 
     def primaries_text(self) -> str:
         """Names the primary replicas of the anomaly's key. Returns "" if they are unknown."""

@@ -7,6 +7,7 @@ from typing import Any
 import click
 from msgspec.structs import replace
 
+from sunder.checkers.witness.explanation import describe_options
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.cli import console
 from sunder.harness.cli.commands import run as running
@@ -168,5 +169,6 @@ def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:
     """Describes an operation or fault of a schedule in words."""
     if isinstance(event, TimedOp):
         node = f" of {schedule.nodes[event.thread % len(schedule.nodes)]}" if schedule.nodes else ""
-        return f"client {event.thread}{node}: {find_workload(schedule.workload).format_operation(event.f, event.key, event.value)}"
+        request = find_workload(schedule.workload).format_operation(event.f, event.key, event.value)
+        return f"client {event.thread}{node}: {request}{describe_options(event.meta)}"
     return describe_fault(event.fault, schedule.nodes)[1]
