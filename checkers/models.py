@@ -75,7 +75,8 @@ class Modelled(Object):
         ]
 
     def _result(self, op: Operation) -> Hashable:
-        return self._key(op.value, "the result", self.values) if op.type == "ok" else UNKNOWN
+        is_known = op.type == "ok" and op.value is not UNKNOWN
+        return self._key(op.value, "the result", self.values) if is_known else UNKNOWN
 
     def forget(self, call: Call) -> Call:
         f, argument, _ = call.what

@@ -78,6 +78,8 @@ def _verdicts(history: History, wanted: list[str], around: Around, *, witnesses:
 def _with_witnesses(history: History, verdicts: list[Verdict], around: Around) -> list[Verdict]:
     from sunder.checkers.witness import damage  # noqa: PLC0415  valid histories do not need it
     from sunder.checkers.witness.minimal_witness import minimise_witnesses  # noqa: PLC0415  valid histories do not need it
+    from sunder.checkers.witness.readings import weigh_readings  # noqa: PLC0415  valid histories do not need it
+    from sunder.checkers.witness.subhistory import Source  # noqa: PLC0415  valid histories do not need it
 
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
         """Returns the checker of a verdict about data, if its first damage can be found."""
@@ -89,7 +91,9 @@ def _with_witnesses(history: History, verdicts: list[Verdict], around: Around) -
             damage.with_first_anomaly(history, v, again, CHECKERS[v.checker]) if (again := judge(v)) else v
             for v in verdicts
         ]
-        minimal = minimise_witnesses(history, ordered, [CHECKERS[each.checker]() for each in verdicts])
+        checkers, source = [CHECKERS[each.checker]() for each in verdicts], Source(history)
+        minimal = minimise_witnesses(history, ordered, checkers)
+        minimal = [weigh_readings(source, *each) for each in zip(minimal, checkers, strict=True)]
         verdicts = [
             damage.explain_damage(history, v, again, original) if (again := judge(v)) else v
             for v, original in zip(minimal, verdicts, strict=True)

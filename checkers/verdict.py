@@ -83,6 +83,8 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     """Names the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
     newer_value: str = ""
     """If a register has returned an older value: `missed`, or `gone` if the final reads lack the newer one."""
+    suspects: tuple[int, ...] = ()
+    """If answers conflict, and the last one is not the likeliest to be wrong: the operations of the witness that are."""
 
     @property
     def proof(self) -> tuple[int, ...]:

@@ -242,6 +242,8 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
     """Calls a stale read a lost write if the write is gone for good."""
     if not _is_lost(history, anomaly):
         return anomaly
+    if anomaly.suspects:  # its message has both readings
+        return replace(anomaly, kind="lost")
     rest = anomaly.message.removeprefix("Stale read")
     return replace(
         anomaly, kind="lost", message=f"Lost write{rest}; no node ever returned the newer value again"

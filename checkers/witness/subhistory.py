@@ -291,7 +291,7 @@ class Cut:
                 if w.index in kept or w.index in others or not w.possible or w.index >= op.end:
                     continue
                 if w.index not in self._all:
-                    others[w.index] = _without_condition(w)
+                    others[w.index] = without_condition(w)
                     continue
                 others[w.index] = _drop_answer(w) if w.index in self._needed else w
                 readers.append(w)
@@ -338,7 +338,7 @@ def _found_values(op: Operation) -> list[Any]:
     return [op.invoke.value[0]] if op.f == "cas" and op.possible else []
 
 
-def _without_condition(write: Operation) -> Operation:
+def without_condition(write: Operation) -> Operation:
     """Returns the write without its condition. A compare-and-set becomes a put."""
     if write.f != "cas":
         return write
