@@ -81,6 +81,10 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     """Rows of text that explain the anomaly better than its operations do. The first row has the titles."""
     origin: str = ""
     """Names the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
+    node: str = ""
+    """The node that has crashed, raised an alarm, hung, or differs from the others. Empty if no single node has."""
+    at_ns: int | None = None
+    """The latest possible time of a crash or an alarm, or the time by which a node should have stopped."""
     newer_value: str = ""
     """If a register has returned an older value: `missed`, or `gone` if the final reads lack the newer one."""
     suspects: tuple[int, ...] = ()
@@ -529,6 +533,8 @@ def anomaly(
     *,
     context: Iterable[Step] = (),
     obligation: str = "",
+    node: str | None = None,
+    at_ns: int | None = None,
 ) -> Anomaly:
     """Makes an anomaly with its witness. Only the first OPERATIONS_MAX `steps` are kept, so the most important ones must come first.
 
@@ -552,6 +558,8 @@ def anomaly(
         why=tuple(readable(why[index]) for index in order),
         context=tuple(index for index in order if index not in needed),
         obligation=obligation,
+        node=node or "",
+        at_ns=at_ns,
     )
 
 

@@ -1,4 +1,4 @@
-"""The capture of a run: what its nodes have sent, logged, written and synced, on one clock.
+"""The capture of a run: what its nodes have sent, logged, written, synced and destroyed, on one clock.
 
 Only a world with simulated time has one. Such a world handles these bytes anyway, so it keeps them in every run.
 Usually, only a red run saves them.
@@ -17,28 +17,40 @@ BYTES_MAX = 64 << 20
 """A longer capture loses its oldest events."""
 EVENT_BYTES = 150
 """The memory that an event needs beside its content."""
-WRITE_BYTES_MAX = 8_192
+WRITE_BYTES_MAX = 256 << 10
 """Only this much of each write to a file is kept."""
 _LONG_ARRAY = 0xDD
 """In MessagePack, the length of an array follows this byte."""
 
 Time = Annotated[int, msgspec.Meta(ge=-(1 << 60), le=1 << 60)]
+Size = Annotated[int, msgspec.Meta(ge=0)]
 Endpoint = tuple[str, Annotated[int, msgspec.Meta(ge=0, le=65_535)]]
 
 
+MessageKind = Literal["tcp", "udp", "FIN", "RST"]
+FileKind = Literal["open", "write", "sync", "truncate", "unlink", "rename", "loss"]
+"""What happens to the file `target`. An `open` is the first one of a process. In a `rename`, `content` is the old path.
+A `loss` is the work of a fault: like a write, it replaces some bytes, and those that `content` lacks are gone."""
+WordedKind = Literal["start", "exit", "disk", "stall", "hold", "note"]
+"""The world words these events itself, as in `etcd starts`. A `disk` event says what a fault has done to the disk."""
+
+
 class Event(msgspec.Struct, array_like=True, gc=False):
-    """Something that a node or a client did. The world words a `stall`, a `hold` or a `note` itself, as in `etcd starts`."""
+    """Something that a node, its disk or a client did."""
 
     at_ns: Time
-    kind: Literal["tcp", "udp", "FIN", "RST", "log", "write", "sync", "stall", "hold", "note"]
+    kind: Literal[MessageKind, FileKind, WordedKind, "log"]
     node: str
     target: str = ""
     """The receiver of a message, or the path of a file."""
     content: bytes = b""
     done_ns: Time | None = None
-    """When the message arrived, the sync succeeded, or the hold ended. None if that never happened."""
+    """When the message arrived, the sync, unlink or rename succeeded, or the hold ended. None if that never happened."""
     route: tuple[Endpoint, Endpoint] | None = None
     """The addresses and ports of the sender and the receiver, if the world has any."""
+    offset: Size = 0
+    size: Size = 0
+    """The bytes of the file that the event concerns. A truncation, an unlink and a rename reach to the file's end."""
 
     @property
     def is_message(self) -> bool:
@@ -59,8 +71,8 @@ class Capture:
             self._room += EVENT_BYTES + len(self.events.popleft().content)
         return event
 
-    def note(self, at_ns: int, node: str, text: str) -> None:
-        self.add(Event(at_ns, "note", node, content=text.encode(errors="replace")))
+    def note(self, at_ns: int, node: str, text: str, kind: WordedKind = "note", file: str = "") -> None:
+        self.add(Event(at_ns, kind, node, file, text.encode(errors="replace")))
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode([*self.events])

@@ -432,7 +432,14 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
         message = f"Crash: {what}: {logs.quote_alarm(alarm)}"
     context = logs.last_fault(history, ended.at_ns)
     found = anomaly(
-        "crash", None, message, [(seen.probe, what)], context=context, obligation=f"node:{ended.node}"
+        "crash",
+        None,
+        message,
+        [(seen.probe, what)],
+        context=context,
+        obligation=f"node:{ended.node}",
+        node=ended.node,
+        at_ns=ended.at_ns,
     )
     return logs.with_trace(found, alarm) if alarm else found
 
@@ -450,6 +457,8 @@ def _describe_loop(history: History, seen: Seen) -> Anomaly:
         [(seen.probe, what)],
         context=context,
         obligation=f"node:{ended.node}",
+        node=ended.node,
+        at_ns=ended.at_ns,
     )
     named = logs.with_stack(Match(0, "crash", what), ended)
     return msgspec.structs.replace(found, trace=named.trace, origin=f"{kind}/{named.origin}")

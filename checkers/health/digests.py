@@ -178,7 +178,7 @@ def _list_loops(history: History) -> Iterator[Anomaly]:
             f"Work without progress: {op.node} logged `{loop.line}` {loop.count} times within {loop.seconds:.0f} s without "
             f"faults, but stayed at position {loop.position} while another member was at {loop.ahead}"
         )
-        yield anomaly(LOOP, op.node, message, [(op, "it was still behind after this work")])
+        yield anomaly(LOOP, op.node, message, [(op, "it was still behind after this work")], node=op.node)
 
 
 def _leave_out_absent(answers: Mapping[str, Sequence[_Answer]]) -> dict[str, Sequence[_Answer]]:
@@ -251,7 +251,7 @@ def _find_differences(
             steps = [
                 (each.op, f"{each.op.node} reported {each.said}") for each in (since[node], last, *proof)
             ]
-            yield anomaly(kind, node, message, steps)
+            yield anomaly(kind, node, message, steps, node=node)
 
 
 def _find_last_change(own: Sequence[_Answer]) -> _Answer:

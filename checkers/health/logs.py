@@ -325,7 +325,17 @@ def _anomaly(history: History, probe: Operation, node: str, alike: list[Match]) 
     more = f" ({len(alike)} times)" if len(alike) > 1 else ""
     message = f"{LABELS[first.kind]}: {node} logged{when(first.at_ns)}: {quote_alarm(first)}{more}"
     context = [] if first.at_ns is None else last_fault(history, first.at_ns)
-    found = anomaly(first.kind, None, message, [(probe, place)], context=context, obligation=f"log:{node}")
+    at_ns = first.between_ns[1] if first.between_ns else first.at_ns
+    found = anomaly(
+        first.kind,
+        None,
+        message,
+        [(probe, place)],
+        context=context,
+        obligation=f"log:{node}",
+        node=node,
+        at_ns=at_ns,
+    )
     return with_trace(found, first)
 
 

@@ -51,8 +51,14 @@ def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
         message = f"No failover: after the faults, no node can be spared; {text}. If a failover may take longer, raise --recovery-time"
     message += advise_restart(history)
     steps = [(op, f"no write succeeded without {', '.join(write.paused)}") for op, write in failed]
+    broken = unproved[0] if accepted and len(unproved) == 1 else None
     return anomaly(
-        "broken-member" if accepted else "no-failover", None, message, steps, obligation=OBLIGATION
+        "broken-member" if accepted else "no-failover",
+        None,
+        message,
+        steps,
+        obligation=OBLIGATION,
+        node=broken,
     )
 
 

@@ -82,7 +82,13 @@ def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Pro
                 [(each.cause, "the error") for each in causes[-1:]],
             )
             yield anomaly(
-                "hung-node", None, f"Hung node: {text}", steps, context=context, obligation=OBLIGATION
+                "hung-node",
+                None,
+                f"Hung node: {text}",
+                steps,
+                context=context,
+                obligation=OBLIGATION,
+                node=silence.node,
             )
 
 

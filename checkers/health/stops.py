@@ -9,7 +9,7 @@ from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.steps import INJECTION, describe_failpoint, seen_after, seen_before
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.verdict import Anomaly, Proof, Step, Undecidable, anomaly, mark_unmet
+from sunder.checkers.verdict import Anomaly, Proof, Undecidable, anomaly, mark_unmet
 from sunder.history.history import History, Operation
 from sunder.nemeses.process import Stop
 
@@ -51,7 +51,11 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
     """
     requests = [*list_requests(history)]
     for node in history.header.nodes:
-        own, hung, doubts = [each for each in requests if each.node == node], list[Step](), list[str]()
+        own, hung, doubts = (
+            [each for each in requests if each.node == node],
+            list[tuple[Operation, str, int]](),
+            list[str](),
+        )
         for step, late in ((each.step, late) for each in own if (late := _read_overdue(each))):
             held = Symptom((Kind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
             hindered = held._replace(kinds=(Kind.SLOW_STOP, Kind.BLOCKED_STOP))
@@ -61,16 +65,22 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
             )
             cover = excuses.find_unexplained_ns(hindered) < late.limit_ns and excuses.excuse(hindered)
             if not cover:
-                hung.append((step, text))
+                hung.append((step, text, late.asked_ns + late.limit_ns))
             elif excuses.find_unexplained_ns(held):
                 doubts.append(f"{text}. The {cover.episode} may explain that. {_ADVICE}")
         if hung:
-            step, text = hung[0]
+            step, text, due_ns = hung[0]
             message = f"Hung stop: {text} ({sum(each.was_killed for each in own)} of its {len(own)} stops). {_ADVICE}"
             if all(each.was_killed for each in requests):
                 message += ". No stop has worked, so also check that the signal reaches the server"
             yield anomaly(
-                "hung-stop", None, message, [(step, f"{node} did not exit")], obligation=f"node:{node}"
+                "hung-stop",
+                None,
+                message,
+                [(step, f"{node} did not exit")],
+                obligation=f"node:{node}",
+                node=node,
+                at_ns=due_ns,
             )
         elif doubts:
             yield mark_unmet(f"node:{node}", doubts[0])

@@ -71,7 +71,7 @@ def find_common_ns(source: Input, result: Result) -> int:
         [
             (e.at_ns, e.done_ns, e.kind, e.node, e.target)
             for e in events
-            if e.kind not in ("log", "write", "note")
+            if e.is_message or e.kind in ("sync", "stall", "hold")
         ]
         for events in (then, capture.unpack(result.recorded.capture))
     )

@@ -15,7 +15,8 @@ from sunder.harness.reproduce import replaying
 from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.clues import Clues
+from sunder.harness.results.report.why import decisive
+from sunder.harness.results.report.why.case import Case
 from sunder.harness.worlds.lockstep.world import InspectedLockstep, Lockstep
 from sunder.history import capture
 from sunder.history.durations import duration_seconds
@@ -51,9 +52,10 @@ def choose_moment(source: Input, test: Test, moment: str | None) -> Inspection:
         source.check_moment(time, at_ns / 1e9)
     elif (history := source.read_history()) and source.result and (anomalies := source.result.anomalies):
         events = capture.read(source.folder / run_files.CAPTURE) if source.folder else []
-        clues = Clues(RunData(history, anomalies[:1]), anomalies[0], events)
-        node, at_ns = node or clues.answer.node, clues.end_ns
-        output = clues.answer.output if node == clues.answer.node else b""
+        found = decisive.find(Case(RunData(history, anomalies[:1]), anomalies[0], events))
+        node, at_ns = node or found.node, found.at_ns
+        if found.event is not None and node == found.node:
+            output = events[found.event].content
     else:
         raise UsageError(
             f"{source.name} has no wrong answer to stop at: add a moment such as {nodes[0]}@2.5s"

@@ -34,6 +34,7 @@ from sunder.harness.results import next_steps, output, run_folder, unusual
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
 from sunder.harness.results.report.why import explanation, needs
+from sunder.harness.results.report.why.case import list_lines
 from sunder.harness.results.wording import clock
 from sunder.history import capture
 from sunder.history.blocks import compress
@@ -273,7 +274,7 @@ def write_report(
     assert found is not None, run
     steps = next_steps.after_failure(folder, run.settings, run.environment)
     evidence, texts = read_evidence(run), dict[str, str]()
-    if lines := explanation.list_lines(evidence.events):
+    if lines := list_lines(evidence.events):
         texts[run_files.LOG] = _join(*(f"{clock(each.at_ns)} {each.node} {each.text}" for each in lines))
     page = render(
         history,

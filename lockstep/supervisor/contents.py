@@ -57,17 +57,18 @@ class RegularFiles(OpenFile):
         content = transfer.gather(thread)
         self._scheduler.trace.add_bytes(self._scheduler.now_ns, node.name, "writes", content)
         disk, file = self.find_journal(descriptor.key)
+        at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
         if disk is None or not isinstance(file, File) or not content:
-            self.outputs.notice_write(thread, descriptor, content)
+            at = os.fstat(descriptor.fd).st_size if flags & os.O_APPEND else at
+            self.outputs.notice_write(thread, descriptor, content, at)
             if not flags & os.O_DSYNC:
                 return None
             fd, at = descriptor.fd, transfer.offset
             return self._write_synced(
                 thread, descriptor, flags, os.write(fd, content) if at < 0 else os.pwrite(fd, content, at)
             )
-        at = os.lseek(descriptor.fd, 0, os.SEEK_CUR) if transfer.offset < 0 else transfer.offset
         at = file.size if flags & os.O_APPEND else at
-        if not (fitting := self._fit(thread, descriptor, disk, content, file.count_allocated(at))):
+        if not (fitting := self._fit(thread, descriptor, disk, content, at, file.count_allocated(at))):
             return -errno.ENOSPC
         with disk.changing(file):
             done = file.write(at, fitting)
@@ -78,16 +79,16 @@ class RegularFiles(OpenFile):
         return self._write_synced(thread, descriptor, flags, done, at) if flags & os.O_DSYNC else done
 
     def _fit(
-        self, thread: Thread, descriptor: Descriptor, disk: Disk, content: bytes, old_bytes: int
+        self, thread: Thread, descriptor: Descriptor, disk: Disk, content: bytes, at: int, old_bytes: int
     ) -> bytes:
         """Returns the part of a write that the disk takes, and records it. A log is recorded whole, because it may name the error."""
         fitting = b""
         with suppress(OSError):
             fitting = disk.faults.fit(content, old_bytes)
         if self.outputs.may_be_log(thread.node, descriptor):
-            self.outputs.notice_write(thread, descriptor, content)
+            self.outputs.notice_write(thread, descriptor, content, at)
         elif fitting:
-            self.outputs.notice_write(thread, descriptor, fitting)
+            self.outputs.notice_write(thread, descriptor, fitting, at)
         if len(fitting) < len(content):
             text = f"the full disk takes {len(fitting)} of {len(content)} bytes for {name_file(descriptor)}"
             self._scheduler.capture.note(self._scheduler.now_ns, thread.node.name, text)

@@ -11,7 +11,10 @@ from contextlib import chdir, contextmanager
 from pathlib import Path
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
+from sunder.history.capture import Event
+from sunder.lockstep.supervisor import losses
 from sunder.lockstep.supervisor.clock import SECOND
+from sunder.lockstep.supervisor.output import name_path
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
 from sunder.machine.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
 from sunder.machine.disk.faults import Faults
@@ -19,6 +22,9 @@ from sunder.machine.disk.journal import PAGE_BYTES, File, Inode, list_blocks
 from sunder.machine.disk.names import Folder
 from sunder.machine.disk.requests import DiskAnswer, DiskRequest
 from sunder.machine.disk.tree import Tree, open_inode
+
+DESTRUCTIVE = ("lose-unsynced", "put-back", "damage", "rot")
+"""The requests that change the content of files."""
 
 
 class JournaledTree(Tree):
@@ -64,10 +70,10 @@ class JournaledTree(Tree):
 
 
 class Disk:
-    """`folder` is the data directory, as the supervisor sees it. Snapshots are kept beside it."""
+    """`folder` is the data directory, as the supervisor sees it, and `path` as the node does. Snapshots are kept beside it."""
 
-    def __init__(self, scheduler: Scheduler, node: Node, folder: Path) -> None:
-        self._scheduler, self._node, self._folder = scheduler, node, folder
+    def __init__(self, scheduler: Scheduler, node: Node, folder: Path, path: str) -> None:
+        self._scheduler, self._node, self._folder, self._path = scheduler, node, folder, path
         self.device = folder.stat().st_dev
         self.faults = Faults()
         self.power_cut = False
@@ -81,14 +87,20 @@ class Disk:
         self._repeat(self.tree.expire_names, NAMES_EXPIRE_S)
 
     def answer(self, request: DiskRequest) -> DiskAnswer:
+        before = losses.read_files(self._folder) if request.do in DESTRUCTIVE else None
         with chdir(self._folder), self.changing(*(self._shadows if request.do != "probe" else ())):
             answer = self._control.answer(request)
             if request.do == "rot" and request.unreadable:  # a mapping would still read the sector
                 answer.rotten = [
                     each for each in answer.rotten if not self._is_mapped(each.rpartition(" sector ")[0])
                 ]
+        capture, now_ns, node = self._scheduler.capture, self._scheduler.now_ns, self._node.name
         for loss in answer.losses:
-            self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, f"the disk {loss}")
+            capture.note(now_ns, node, f"the disk {loss}", "disk")
+        if before is not None:
+            for name, offset, size, content in losses.compare(before, losses.read_files(self._folder)):
+                path = name_path(f"{self._path}/{name}")
+                capture.add(Event(now_ns, "loss", node, path, content, offset=offset, size=size))
         return answer
 
     def notice_mapping(self, file: File, *, is_writable: bool) -> None:
@@ -119,7 +131,7 @@ class Disk:
         with self.changing(file):
             dropped = file.fail_sync(file.last)
         text = f"the disk fails an fsync of {os.path.basename(path)}: a power loss will drop {dropped} of its writes"
-        self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text)
+        self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text, "disk", path)
         return True
 
     def sync(

@@ -14,6 +14,7 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import PurePosixPath
 from weakref import WeakKeyDictionary
 
+from sunder.history.capture import Event
 from sunder.lockstep.supervisor import bytecode, linux
 from sunder.lockstep.supervisor.clock import SCRATCH, SECOND, US
 from sunder.lockstep.supervisor.contents import RegularFiles
@@ -24,6 +25,7 @@ from sunder.lockstep.supervisor.futexes import list_shared_mappings
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
+from sunder.lockstep.supervisor.output import name_open
 from sunder.lockstep.supervisor.procfs import ProcFiles
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -107,12 +109,14 @@ class Files:
             raise Missing("O_DIRECT on a host older than Linux 6.6", errno.EINVAL)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             return self._open_nameless(thread)
+        self._regular.outputs.notice_open(thread, path)
         if not flags & (os.O_CREAT | os.O_TRUNC):
             source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
             self.opened[thread.node][source] = None
             return None
         old = _find_key(thread.node, path)
         if old and flags & os.O_TRUNC and not flags & os.O_EXCL:
+            self._capture_truncation(thread, path, 0)
             self._resize(thread, old, 0)
         if (result := thread.execute()) >= 0 and (flags & os.O_TRUNC or not old):
             descriptor = self._descriptors.find(thread, result)
@@ -172,12 +176,20 @@ class Files:
         return self.unlinkat(thread, AT_FDCWD, name, REMOVE_FOLDER)
 
     def unlinkat(self, thread: Thread, folder: int, name: Address, flags: int) -> int:
+        path, event = self._resolve(thread, folder, name), None
         if flags & REMOVE_FOLDER:
-            path = self._resolve(thread, folder, name)
             with suppress(OSError), _opening(thread.node, path, os.O_DIRECTORY | os.O_NOFOLLOW) as fd:
                 if os.fstat(fd).st_dev not in self._regular.disks:  # a journal must see each change
                     self._metadata.remove_hidden(thread.node, fd)
-        return self.change_name_at(thread, folder, name)
+        else:
+            with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
+                event = self._regular.outputs.capture_destruction(thread, "unlink", fd)
+        if not (failed := self.change_name_at(thread, folder, name)) and event:
+            event.done_ns = event.at_ns
+        return failed
+
+    def unlink(self, thread: Thread, name: Address) -> int:
+        return self.unlinkat(thread, AT_FDCWD, name, 0)
 
     def mknod(self, thread: Thread, name: Address) -> int:
         return self.mknodat(thread, AT_FDCWD, name)
@@ -191,13 +203,26 @@ class Files:
 
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
         origin, path = self._resolve(thread, source, old), self._resolve(thread, target, new)
+        event = self._capture_rename(thread, origin, path)
         failed = self._change_names(thread, origin, path)
         if failed == -errno.EXDEV:
             failed = self._rename_in_overlay(thread, origin, path)
         if not failed:
+            if event:
+                event.done_ns = event.at_ns
             with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
                 self._regular.outputs.notice_rename(thread, fd)
         return failed
+
+    def _capture_rename(self, thread: Thread, old: str, new: str) -> Event | None:
+        folder, name = os.path.split(new.rstrip("/"))
+        with (
+            suppress(OSError),
+            _opening(thread.node, old, os.O_PATH | os.O_NOFOLLOW) as moved,
+            _opening(thread.node, folder, os.O_PATH) as parent,
+        ):
+            return self._regular.outputs.capture_rename(thread, moved, os.path.join(name_open(parent), name))
+        return None
 
     def _rename_in_overlay(self, thread: Thread, old: str, new: str) -> int:
         """An overlay refuses to rename a folder of the host. So this moves its content instead."""
@@ -255,12 +280,21 @@ class Files:
     # Sizes and syncs
 
     def truncate(self, thread: Thread, name: Address, size: Long) -> int | None:
-        key = _find_key(thread.node, self._resolve(thread, AT_FDCWD, name))
+        path = self._resolve(thread, AT_FDCWD, name)
+        self._capture_truncation(thread, path, size)
+        key = _find_key(thread.node, path)
         return key and self._resize(thread, key, size)
+
+    def _capture_truncation(self, thread: Thread, path: str, size: int) -> None:
+        with suppress(OSError), _opening(thread.node, path, os.O_PATH) as fd:
+            self._regular.outputs.capture_destruction(thread, "truncate", fd, size)
 
     def ftruncate(self, thread: Thread, number: int, size: Long) -> int | None:
         descriptor = self._descriptors.find(thread, number)
-        return self._resize(thread, descriptor.key, size) if descriptor.flags & os.O_ACCMODE else None
+        if not descriptor.flags & os.O_ACCMODE:
+            return None
+        self._regular.outputs.capture_destruction(thread, "truncate", descriptor.fd, size)
+        return self._resize(thread, descriptor.key, size)
 
     def fallocate(self, thread: Thread, number: int, mode: int, offset: Long, size: Long) -> int | None:
         """Leaves a hole, because databases allocate large files in advance, and memory would have to be cleared."""

@@ -1,5 +1,7 @@
 """Puts the parts of the simulated kernel together."""
 
+from typing import Literal
+
 from sunder.lockstep.supervisor.aio import AsyncIo
 from sunder.lockstep.supervisor.commands import Commands
 from sunder.lockstep.supervisor.contents import RegularFiles
@@ -58,8 +60,8 @@ class Kernel:
         self.sockets.links.on_message = self._tell_failpoints_of_message
         self.processes.on_program.append(self._tell_failpoints_of_program)
         self.processes.on_end.append(self._tell_failpoints_of_end)
-        self.processes.on_program.append(lambda process: self._note(process, "starts"))
-        self.processes.on_end.append(lambda process: self._note(process, "ends"))
+        self.processes.on_program.append(lambda process: self._note(process, "start"))
+        self.processes.on_end.append(lambda process: self._note(process, "exit"))
 
     def is_logging(self, thread: Thread) -> bool:
         """Whether the thread writes to a log. A loop that does nothing else must take time, so it soon stops counting."""
@@ -70,11 +72,10 @@ class Kernel:
         thread.log_lines = thread.log_lines + 1 if self.outputs.is_log(thread.node, descriptor) else 0
         return 0 < thread.log_lines <= LOG_LINES_MAX
 
-    def _note(self, process: Process, what: str) -> None:
+    def _note(self, process: Process, kind: Literal["start", "exit"]) -> None:
         if process.job.is_program and process is process.job.first:
-            self.scheduler.capture.note(
-                self.scheduler.now_ns, process.node.name, f"the process {process.name} {what}"
-            )
+            text = f"the process {process.name} {kind}s"
+            self.scheduler.capture.note(self.scheduler.now_ns, process.node.name, text, kind)
 
     def _tell_failpoints_of_program(self, process: Process) -> None:
         if failpoints := self.failpoints.get(process.node):

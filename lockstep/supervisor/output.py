@@ -11,13 +11,15 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import cache, partial
+from typing import Literal
+from weakref import WeakKeyDictionary
 
 from sunder.history.capture import WRITE_BYTES_MAX, Event
 from sunder.lockstep.protocol import Machine
 from sunder.lockstep.requests import Pieces
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.descriptors import Descriptor
-from sunder.lockstep.supervisor.scheduler import Job, Node, Scheduler, Thread
+from sunder.lockstep.supervisor.scheduler import Job, Node, Process, Scheduler, Thread
 from sunder.machine.logs import BYTES_MAX, HEAD_BYTES, is_log
 
 ONE_OFF_NS = 100_000_000
@@ -49,6 +51,7 @@ class Outputs:
         self.files: dict[Node, dict[tuple[int, int], WrittenFile]] = {}
         self._first_writes_ns: dict[tuple[Job, str], int] = {}
         """When each job first wrote to each path."""
+        self._opened = WeakKeyDictionary[Process, set[str]]()
         self._log_pipes: set[tuple[int, int]] = set()
         self._for_assertions: set[tuple[Node, str]] = set()
         self.assertions: dict[Node, list[tuple[str, bytes]]] = {}
@@ -82,10 +85,45 @@ class Outputs:
         file = self._find(node, descriptor)
         return file.is_log or file.has_assertions or not file.size
 
-    def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes) -> None:
+    def notice_write(self, thread: Thread, descriptor: Descriptor, content: bytes, offset: int) -> None:
         is_stderr = thread.process.descriptors.get(2) is descriptor and thread.process.job.is_program
-        self._keep(thread.node, descriptor, content, is_stderr=is_stderr)
+        self._keep(thread.node, descriptor, content, offset, is_stderr=is_stderr)
         self._notice_use(thread, self._find(thread.node, descriptor))
+
+    def notice_open(self, thread: Thread, path: str) -> None:
+        """Captures the first time that a program opens a file of its data directory."""
+        process, machine = thread.process, self.machines.get(thread.node)
+        if machine and machine.data and path.startswith(f"{machine.data}/") and process.job.is_program:
+            opened = self._opened.setdefault(process, set())
+            if path not in opened:
+                opened.add(path)
+                self._scheduler.capture.add(
+                    Event(self._scheduler.now_ns, "open", thread.node.name, name_path(path))
+                )
+
+    def capture_destruction(
+        self, thread: Thread, kind: Literal["truncate", "unlink"], fd: int, kept_bytes: int = 0
+    ) -> Event | None:
+        """Captures a call that is about to cut or remove a file or a folder. `fd` is the supervisor's own descriptor."""
+        size = os.fstat(fd).st_size - kept_bytes
+        if thread.node.is_controller or (kind == "truncate" and (size <= 0 or kept_bytes < 0)):
+            return None
+        own = (
+            kind if thread.process.job.is_program else "loss"
+        )  # a command of a fault is no part of the database
+        event = Event(
+            self._scheduler.now_ns, own, thread.node.name, name_open(fd), offset=kept_bytes, size=size
+        )
+        return self._scheduler.capture.add(event)
+
+    def capture_rename(self, thread: Thread, fd: int, path: str) -> Event | None:
+        """Captures a call that is about to move a file or a folder to a path without links."""
+        if thread.node.is_controller:
+            return None
+        old, size = name_open(fd).encode(), os.fstat(fd).st_size
+        return self._scheduler.capture.add(
+            Event(self._scheduler.now_ns, "rename", thread.node.name, name_path(path), old, size=size)
+        )
 
     def notice_rename(self, thread: Thread, fd: int) -> None:
         """`fd` is the supervisor's own descriptor of the file."""
@@ -128,7 +166,7 @@ class Outputs:
             return
         file = self._find(node, descriptor)
         file.is_log |= kind == "log"  # its name may be a link
-        self._keep(node, descriptor, content, is_stderr=place == "2")
+        self._keep(node, descriptor, content, 0, is_stderr=place == "2")
 
     def expect_assertions(self, node: Node, path: str, control: bytes) -> None:
         """Takes all further writes to a path as assertions, beginning with the control."""
@@ -145,7 +183,9 @@ class Outputs:
     def _is_named_log(self, node: Node, path: str) -> bool:
         return any(fnmatchcase(path, each) for each in self.machines[node].logs)
 
-    def _keep(self, node: Node, descriptor: Descriptor, content: bytes, *, is_stderr: bool) -> None:
+    def _keep(
+        self, node: Node, descriptor: Descriptor, content: bytes, offset: int, *, is_stderr: bool
+    ) -> None:
         file = self._find(node, descriptor)
         if is_stderr:
             file.is_log = file.is_stderr = True
@@ -161,10 +201,11 @@ class Outputs:
                 head = b"".join(piece[:HEAD_BYTES] for _, piece in file.pieces)
                 file.is_log = is_log(file.path, head.decode(errors="replace"))
         kind, kept = ("log", content) if file.is_log else ("write", content[:WRITE_BYTES_MAX])
+        path, now_ns = name_file(descriptor), self._scheduler.now_ns
         self._scheduler.capture.add(
-            Event(self._scheduler.now_ns, kind, node.name, name_file(descriptor), kept)
+            Event(now_ns, kind, node.name, path, kept, offset=offset, size=len(content))
         )
-        file.size, file.last_ns = file.size + len(content), self._scheduler.now_ns
+        file.size, file.last_ns = file.size + len(content), now_ns
         if file.size >= HEAD_BYTES and not file.is_log:
             file.pieces.clear()
 
@@ -180,7 +221,16 @@ class Outputs:
 
 def name_file(descriptor: Descriptor) -> str:
     """Returns the current path of a file, as valid Unicode."""
-    return descriptor.path.encode(errors="replace").decode()
+    return name_open(descriptor.fd)
+
+
+def name_open(fd: int) -> str:
+    """Does the same for a descriptor of the supervisor."""
+    return name_path(linux.read_path(f"/proc/self/fd/{fd}"))
+
+
+def name_path(path: str) -> str:
+    return path.encode(errors="replace").decode()
 
 
 def _list_keys(node: Node, folder: str) -> set[tuple[int, int]]:

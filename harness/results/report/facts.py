@@ -17,7 +17,8 @@ from sunder.harness.judging.summary import Fact, group_obligations, list_limits,
 from sunder.harness.results import tally
 from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.clues import Clues
+from sunder.harness.results.report.why import decisive
+from sunder.harness.results.report.why.case import Case
 from sunder.harness.results.wording import duration
 from sunder.history import capture
 from sunder.history.controls import list_controls
@@ -46,10 +47,10 @@ def list_clues(result: Result) -> list[str]:
         return []
     events = capture.read(result.folder / run_files.CAPTURE) if result.folder else ()
     try:
-        clues = Clues(RunData(result.history, result.anomalies[:1]), result.anomalies[0], events)
+        case = Case(RunData(result.history, result.anomalies[:1]), result.anomalies[0], events)
+        return [*decisive.find(case).clues][:CLUES_MAX]
     except Malformed:  # the verdict reports that
         return []
-    return [*clues.scene.facts, *clues.describe_faults()][:CLUES_MAX]
 
 
 def list_details(result: Result) -> list[Fact]:

@@ -41,6 +41,7 @@ from sunder.harness.results.report.parts import (
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import explanation
 from sunder.harness.results.report.why import section as why
+from sunder.harness.results.report.why.case import list_lines
 from sunder.harness.results.report.why.explanation import Evidence
 from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
 from sunder.history.history import History
@@ -99,7 +100,7 @@ def render(
         ]
         advice = join(_list_facts(first), advice)
         if lines.lines or lines.untimed or evidence.events:
-            near = sections.logs_before(explanation.list_lines(evidence.events, lines.lines), found.end_ns)
+            near = sections.logs_before(list_lines(evidence.events, lines.lines), found.end_ns)
             explained = why.render(found, near, is_captured=bool(evidence.events))
     witness, measured = sections.witnesses(run, shown, advice if worst else Markup())
     parts = {

@@ -185,6 +185,7 @@ class FaultInjector:
                         now_ns,
                         node,
                         f"the disk drops or tears {machine.lost_at_death} of its unsynced changes",
+                        "disk",
                     )
                 return DiskAnswer(lost={"changes": machine.lost_at_death})
             case "snapshot":

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import groupby, islice
+from itertools import groupby
 from typing import Any
 
 import msgspec
@@ -14,24 +14,24 @@ import msgspec
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.core.logs import log_lines
-from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.results import unusual
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why.clues import Clues
+from sunder.harness.results.report.why import decisive
+from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.results.report.why.story import Row, Story
 from sunder.harness.results.report.why.traffic import shorten
 from sunder.harness.results.unusual import CLIENTS, Comparison
 from sunder.harness.results.wording import clock, cut, join_items
-from sunder.history.alarms import CONTROL_LINE
 from sunder.history.capture import Event, Time
+from sunder.history.history import NEVER
+from sunder.history.op import NEMESIS
 
 PAGE_LINES, WITNESS_LINES_MAX, KINDS_MAX, ROWS_MIN = 56, 18, 3, 12
-ERRORS_MAX, LINES_MAX, LINE_BYTES_MAX = 100_000, 200_000, 16_384
-TEXT_MAX, BEGIN_NS_MAX = 120, 1_000_000_000
+ERRORS_MAX, TEXT_MAX, BEGIN_NS_MAX = 100_000, 120, 1_000_000_000
 
 _ERROR_LEVEL = re.compile(r"(?i).{0,20}\b(err|error|fatal|panic|crit|critical|severe)\b")
 
@@ -59,11 +59,13 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """Those of the witness, as they appear in messages."""
     node: str
     at_ns: int
-    """Where and when the anomaly first shows. The node is "" if none stands out."""
+    """Where and when the decisive event happened. The node is "" if none stands out."""
     end_ns: int
     """When it comes out."""
     clues: list[str]
-    """Facts that no experiment has tested."""
+    """Facts that no experiment has tested. The first one names the decisive event, if there is one."""
+    lacks: list[str]
+    """Why the page cannot say more."""
     needs: list[str]
     """What experiments have shown. Empty without any."""
     story: list[Row]
@@ -73,44 +75,32 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 
 def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evidence) -> Explanation:
     """`lines` are those of the logs. A capture has them too, with exact times."""
-    clues = Clues(run, anomaly, evidence.events)
-    lines = list_lines(evidence.events, lines)
+    case = Case(run, anomaly, evidence.events, lines)
+    finding = decisive.find(case)
     needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
-    faults = needs.select(run.faults) if needs else clues.list_faults()
-    comparison = evidence.comparison or _compare_with_earlier(clues, lines)
-    tested = (each for each in faults[::-1] if needs and each.line not in needs.untested)
-    losses = [*clues.scene.losses, *(at for each in tested for at in clues.list_losses(each))]
-    begin_ns = _find_begin_ns(clues, faults)
+    faults = needs.select(run.faults) if needs else _list_near_faults(case, finding)
+    comparison = evidence.comparison or _compare_with_earlier(case)
+    shown = [case.events[at] for at in (finding.event, *finding.events) if at is not None]
+    losses = [(each.node, each.at_ns) for each in shown if each.kind == "loss"]
     found = Explanation(
         message=anomaly.message,
         witness=_shorten(witness_lines(anomaly, run.history)),
-        keys=clues.keys,
-        values=clues.values,
-        node=clues.scene.node,
-        at_ns=clues.scene.at_ns,
-        end_ns=clues.end_ns,
-        clues=[
-            *clues.describe_versions(),
-            *clues.scene.facts,
-            *(() if needs else clues.describe_faults()),
-        ],
-        needs=[*needs.describe(clues)] if needs else [],
+        keys=case.keys,
+        values=case.values,
+        node=finding.node,
+        at_ns=finding.at_ns,
+        end_ns=case.end_ns,
+        clues=[*finding.clues],
+        lacks=[*finding.lacks],
+        needs=[each for each in needs.describe(case) if each not in finding.clues] if needs else [],
         story=[],
         unusual=comparison,
-        commands=[
-            *evidence.list_steps(
-                clues.scene.node,
-                begin_ns,
-                [(evidence.events[at].node, evidence.events[at].at_ns) for at in losses],
-            )
-        ],
+        commands=[*evidence.list_steps(finding.node, _find_begin_ns(case, finding), losses)],
     )
-    story, templates = (
-        Story(clues, faults, list_leaders(run, evidence)),
-        {each.template for each in comparison.kinds},
-    )
+    story = Story(case, finding, faults, list_leaders(run, evidence))
     rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]))
-    return msgspec.structs.replace(found, story=story.list_rows(lines, templates, rows_max))
+    rows = story.list_rows({each.template for each in comparison.kinds}, rows_max)
+    return msgspec.structs.replace(found, story=rows)
 
 
 def write_text(found: Explanation) -> Iterator[str]:
@@ -118,7 +108,7 @@ def write_text(found: Explanation) -> Iterator[str]:
     kinds = found.unusual.kinds[:KINDS_MAX]
     parts = {
         "": found.witness,
-        "Clues": found.clues,
+        "Clues": [*found.clues, *found.lacks],
         "What it needs, by experiment": found.needs,
         "In order of time": [_write_row(each, found) for each in found.story],
         found.unusual.title: [
@@ -142,41 +132,32 @@ def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
     return [next(same) for _, same in groupby(known, lambda each: each[1])]
 
 
-def list_lines(events: Sequence[Event], logged: Sequence[Line] = ()) -> list[Line]:
-    """Returns the log lines of a capture, whose times are exact. If it has none or too many, returns the `logged` ones."""
-    lines = [*islice(_read_lines(events), LINES_MAX)]
-    chosen = logged if len(lines) in (0, LINES_MAX) else lines
-    return [each for each in chosen if each.text and each.text != CONTROL_LINE]
+def _list_near_faults(case: Case, finding: Finding) -> list[FaultSpan]:
+    """Returns the faults that were active on the way to the decisive event. Without one, the way ends with the witness."""
+    times = [case.events[at].at_ns for at in finding.events]
+    times += (o.invoke.time for o in case.run.proof(case.anomaly) if o.process != NEMESIS)
+    if (
+        case.anomaly.node and finding.event is None and not finding.is_hang
+    ):  # it may be older than the probe that saw it
+        return case.list_faults(case.start_ns, case.end_ns, case.anomaly.node)
+    end_ns = case.end_ns if finding.event is None else finding.at_ns
+    return case.list_faults(min([end_ns, *times]), end_ns)
 
 
-def _find_begin_ns(clues: Clues, faults: Sequence[FaultSpan]) -> int:
-    """Returns a time shortly before the mistake: that of the request, of the last input, or of the last fault."""
-    scene, events = clues.scene, clues.traffic.events
-    asked = clues.wrong if scene is clues.answer else clues.write
-    if asked and (scene is clues.answer or scene.losses or scene.output):
-        return max(asked.invoke.time, scene.at_ns - BEGIN_NS_MAX)
-    if scene.events:
-        return events[scene.events[0]].at_ns
-    return max((each.requested_ns for each in faults), default=scene.at_ns)
+def _find_begin_ns(case: Case, finding: Finding) -> int:
+    """Returns a time shortly before the decisive event: that of the first event of the story that may lead to it."""
+    times = [case.events[at].at_ns for at in finding.events]
+    times += (o.invoke.time for o in (case.wrong, case.write) if o)
+    since_ns = -NEVER if finding.is_hang else finding.at_ns - BEGIN_NS_MAX
+    return min((each for each in times if since_ns <= each <= finding.at_ns), default=finding.at_ns)
 
 
-def _read_lines(events: Sequence[Event]) -> Iterator[Line]:
-    rests = dict[tuple[str, str], bytes]()
-    for each in events:
-        if each.kind == "log":
-            log = each.node, each.target
-            *whole, rests[log] = (rests.get(log, b"")[:LINE_BYTES_MAX] + each.content).split(b"\n", LINES_MAX)
-            for line in whole:
-                text = COLOR.sub("", line[:LINE_BYTES_MAX].decode(errors="replace"))
-                yield Line(each.at_ns, each.node, log_lines.strip_time(each.node, text))
-
-
-def _compare_with_earlier(clues: Clues, lines: Sequence[Line]) -> Comparison:
+def _compare_with_earlier(case: Case) -> Comparison:
     """Without an earlier fault, nothing shows which lines are normal after one. Then only errors count."""
-    run, events = clues.run, clues.traffic.events
-    found = unusual.compare_with_earlier([*lines, *_list_errors(run)], clues.start_ns, clues.end_ns)
-    starts = [each.start_ns for each in run.faults if each.injected and each.start_ns <= clues.end_ns]
-    if not starts or any((events[0].at_ns if events else 0) <= each < clues.start_ns for each in starts):
+    run, events = case.run, case.events
+    found = unusual.compare_with_earlier([*case.lines, *_list_errors(run)], case.start_ns, case.end_ns)
+    starts = [each.start_ns for each in run.faults if each.injected and each.start_ns <= case.end_ns]
+    if not starts or any((events[0].at_ns if events else 0) <= each < case.start_ns for each in starts):
         return found
     return Comparison([each for each in found.kinds if _ERROR_LEVEL.match(log_lines.flatten(each.example))])
 
@@ -196,6 +177,5 @@ def _shorten(lines: list[str]) -> list[str]:
 def _write_row(row: Row, found: Explanation) -> str:
     who = " → ".join(each for each in (row.node, row.target) if each)
     remark = f"  ({cut(row.remark, TEXT_MAX)})" if row.remark else ""
-    return (
-        f"{clock(row.at_ns):>12}  {who:<12}  {shorten(row.text, found.keys, found.values, TEXT_MAX)}{remark}"
-    )
+    text = shorten(row.text, found.keys, found.values, TEXT_MAX)
+    return f"{'>' if row.is_decisive else ' '}{clock(row.at_ns):>12}  {who:<12}  {text}{remark}"

@@ -1,7 +1,7 @@
 """What experiments have shown about a failure. A run folder keeps that for each anomaly that was examined."""
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Annotated
 
@@ -9,7 +9,8 @@ import msgspec
 
 from sunder.harness.judging import run_files
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
-from sunder.harness.results.report.why.clues import Clues
+from sunder.harness.results.report.why.case import Case
+from sunder.harness.results.report.why.crashes import describe_disk
 from sunder.harness.results.wording import clock, count, join_items
 from sunder.history import limits
 from sunder.history.capture import Time
@@ -55,8 +56,8 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
         lines = (*self.untested, *self.unclear, *(each.line for each in self.needed))
         return [spans[line] for line in lines if line in spans]
 
-    def describe(self, clues: Clues) -> Iterator[str]:
-        spans = {each.line: each for each in clues.run.faults}
+    def describe(self, case: Case) -> Iterator[str]:
+        spans = {each.line: each for each in case.run.faults}
         for each in [each for each in self.needed if each.line in spans][-LISTED_MAX:]:
             fault, rate = (
                 spans[each.line],
@@ -65,12 +66,11 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
             kill = {True: " or with a kill instead", False: "; a kill is enough", None: ""}[each.needs_loss]
             yield f"It needs {fault.label} at {clock(fault.start_ns)}: {rate}{kill}."
             if each.needs_loss is not False:
-                yield from clues.describe_losses(clues.list_losses(fault))
+                end_ns = fault.healed_ns or fault.start_ns
+                losses = (describe_disk(case, node, fault.start_ns, end_ns) for node in fault.effects)
+                yield from islice(chain(*losses), LISTED_MAX)
         if unclear := [spans[line] for line in reversed(self.unclear) if line in spans]:
             yield f"This exact run passes without one of these, which may be chance: {_name_faults(unclear)}."
-            yield from islice(
-                clues.describe_losses([at for each in unclear for at in clues.list_losses(each)]), 2
-            )
         if untested := [spans[line] for line in reversed(self.untested) if line in spans]:
             yield f"No experiment has decided on {_name_faults(untested)}."
         if self.needless:

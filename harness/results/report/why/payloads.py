@@ -15,12 +15,16 @@ import msgspec
 import numpy as np
 
 BYTES_MAX, DEPTH_MAX, LENGTHS_MAX, HEX_BYTES_MAX = 8_192, 8, 48, 12
-CHANGED_BYTES_MAX, CONTEXT_BYTES = 32, 32
+CHANGED_BYTES_MAX, CONTEXT_BYTES, GLUED_BYTES_MAX = 32, 32, 2
 
 _HTTP = re.compile(rb"(?s)([A-Z]+ \S+(?= HTTP/1)|HTTP/1\.\d \d+).*?\r\n\r\n")
 _CHUNK = re.compile(rb"([0-9a-f]{1,6})\r\n")
 _BASE64 = re.compile(r'"(?![a-z]+")([A-Za-z0-9+/]{2,}={0,2})"(?!:)')
 _LENGTH = re.compile(rb"(?s)(?=\0\0(?!\0\0)..|(?!\0\0)..\0\0)")
+_BINARY = re.compile(rb"[\0-\x08\x0e-\x1f]")
+_NAMED_MAP = re.compile(rb"(?s)(?:[\x81-\x8f]|\xde\0.)[\xa1-\xbf]\w")
+_SHORT_ARRAY, _SHORT_STRING, VALUES_MAX = 0x90, 0xA0, 16
+_WORD = re.compile(rb"[ -~]{4,}|\w{2,}|(?<=\x01)\w")
 _FRAMES = ("DATA", "HEADERS", "PRIORITY", "RST_STREAM", "SETTINGS", "PUSH", "PING", "GOAWAY", "WINDOW_UPDATE")
 
 
@@ -43,6 +47,15 @@ def describe(content: bytes, depth: int = 0) -> str:
     return (
         " ".join(filter(None, _split_at_lengths(content, depth + 1))) if depth < 3 else _find_words(content)
     )
+
+
+def is_text(content: bytes) -> bool:
+    return not _BINARY.search(content)
+
+
+def may_have(content: bytes, word: bytes) -> bool:
+    """Whether a word may be in the description of some bytes. This is much cheaper than `describe`."""
+    return word in content or base64.b64encode(word) in content
 
 
 def count_changes(old: bytes, new: bytes) -> int:
@@ -111,13 +124,26 @@ def _read_http2(content: bytes, depth: int) -> str:
 
 
 def _read_message(content: bytes, depth: int) -> str:
-    with suppress(ValueError, msgspec.MsgspecError, RecursionError, TypeError):
-        if b"\x81" <= content[:1] <= b"\x9f":  # a short map or array
-            return _show(msgspec.msgpack.decode(content), depth)
+    if values := _read_message_pack(content):
+        return " ".join(_show(each, depth) for each in values)
     fields = [*_read_fields(iter(content))]
     return (
         "{" + " ".join(f"{number}:{_show(value, depth)}" for number, value in fields if _is_set(value)) + "}"
     )
+
+
+def _read_message_pack(content: bytes) -> list[Any]:
+    """Returns the values of MessagePack that follow one another, as a type, a header and a body do in RPC.
+
+    Many bytes are valid as small numbers. So one of several values must be a map with names.
+    """
+    is_single = b"\x81" <= content[:1] <= b"\x9f"  # a short map or array
+    for number in range(1, VALUES_MAX if _NAMED_MAP.search(content) else 1 + is_single):
+        with suppress(ValueError, msgspec.MsgspecError, RecursionError, TypeError):
+            values: list[Any] = msgspec.msgpack.decode(bytes([_SHORT_ARRAY + number]) + content)
+            if (is_single and number == 1) or any(type(each) is dict and each != {} for each in values):
+                return values
+    return []
 
 
 def _is_set(value: int | bytes) -> bool:
@@ -191,9 +217,25 @@ def _split_at_lengths(content: bytes, depth: int) -> Iterator[str]:
 def _find_words(content: bytes) -> str:
     """Returns the words, and the bytes between them in hex. Leaves out zeros, which mostly pad numbers."""
     parts: list[str] = []
-    for number, part in enumerate(re.split(rb"([ -~]{4,}|\w{2,}|(?<=\x01)\w)", content)):
-        if number % 2:
-            parts.append(part.decode())
-        elif part := re.sub(rb"\0\0+", b"\0", part).strip(b"\0"):
-            parts.append(f"<{part[:HEX_BYTES_MAX].hex()}{'…' if len(part) > HEX_BYTES_MAX else ''}>")
-    return " ".join(parts)
+    done = 0
+    while word := _WORD.search(content, done):
+        start, end = word.span()
+        # A word that follows its length ends there, even if the next byte looks like a letter.
+        length = content[start - 1] if start else 0
+        length -= _SHORT_STRING if length > _SHORT_STRING else 0
+        if length >= 2 and 0 < end - start - length <= GLUED_BYTES_MAX:
+            end = start + length
+            parts += (
+                _show_bytes(content[done:start]),
+                content[start:end].decode(),
+                _show_bytes(content[end : word.end()]),
+            )
+        else:
+            parts += _show_bytes(content[done:start]), word[0].decode()
+        done = word.end()
+    return " ".join(filter(None, (*parts, _show_bytes(content[done:]))))
+
+
+def _show_bytes(content: bytes) -> str:
+    part = re.sub(rb"\0\0+", b"\0", content).strip(b"\0")
+    return f"<{part[:HEX_BYTES_MAX].hex()}{'…' if len(part) > HEX_BYTES_MAX else ''}>" if part else ""

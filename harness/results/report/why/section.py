@@ -36,6 +36,7 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         join(heading("Clues", "(facts that no experiment has tested)"), _list_facts(found.clues))
         if found.clues
         else None,
+        *(el("p", format_message(each), class_="hint") for each in found.lacks),
         join(heading("What it needs", "(by experiment)"), needs) if is_captured else None,
         heading("In order of time", ""),
         el("p", format_message(CAPTURED if is_captured else UNCAPTURED), class_="hint"),
@@ -106,7 +107,9 @@ def _draw_row(row: Row, lifelines: dict[str, int], text: list[Content]) -> Marku
         el("time", clock(row.at_ns).removesuffix(" s")),
         el("svg", path and el("path", d=path), width=LIFELINE_WIDTH * len(lifelines), aria_hidden="true"),
         el("span", el("b", who), " ", *text, " ", row.remark and el("i", cut(row.remark, TEXT_MAX))),
-        class_=f"step is-{row.kind}" + (" is-lost" if row.is_lost else ""),
+        class_=f"step is-{row.kind}"
+        + (" is-lost" if row.is_lost else "")
+        + (" is-decisive" if row.is_decisive else ""),
     )
 
 

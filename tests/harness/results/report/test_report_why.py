@@ -1,10 +1,9 @@
-"""The explanation of an anomaly: its clues, its story, and the section of the report that draws it."""
+"""The explanation of an anomaly: its decisive event, its story, and the section of the report that draws it."""
 
 import gzip
 import html
 import re
 from collections.abc import Sequence
-from itertools import chain
 from pathlib import Path
 from typing import Any
 
@@ -74,13 +73,17 @@ def send(at_ms: float, way: str, content: bytes, arrives_ms: float | None, port:
     return Event(round(at_ms * MS), "tcp", *ends, content, arrives_ms and round(arrives_ms * MS), route)
 
 
+def write(at_ms: float, node: str, file: str, content: bytes, offset: int = 0) -> Event:
+    return Event(round(at_ms * MS), "write", node, file, content, offset=offset, size=len(content))
+
+
 def store(at_ms: int, node: str, synced_ms: int | None) -> list[Event]:
     sync = Event(at_ms * MS, "sync", node, "wal", b"", synced_ms and synced_ms * MS)
-    return [Event(at_ms * MS, "write", node, "wal", b"set k7 41"), sync]
+    return [write(at_ms, node, "wal", b"set k7 41", 100), sync]
 
 
-def note(at_ms: int, node: str, text: bytes) -> Event:
-    return Event(at_ms * MS, "note", node, "", text)
+def act(at_ms: int, kind: Any, node: str, file: str = "", content: bytes = b"", **more: Any) -> Event:
+    return Event(at_ms * MS, kind, node, file, content, at_ms * MS, **more)
 
 
 PUT = [send(1_000, "client>n1", b"put k7 41", 1_001), send(1_009, "client<n1", b"done", 1_010)]
@@ -93,111 +96,273 @@ COPIED = [
 ]
 
 
-def test_copies_that_cannot_be_read_accuse_nobody() -> None:
-    packed = [send(1_002, "n1>n3", b"\xff\xfe", 1_003), Event(1_003 * MS, "write", "n3", "wal", b"\xff\xfe")]
-    found = explain([*PUT, *store(1_001, "n1", 1_002), *packed, *GET])
-    assert found.clues == ["n2 gave the answer `get of k7 -> nothing` at 60.000800 s."]
+ANSWER = "n2 made the answer `get of k7 -> nothing` at 60.000800 s."
+
+
+def find_decisive(found: Explanation) -> tuple[str, str]:
+    [row] = [each for each in found.story if each.is_decisive]
+    return row.node, row.text
+
+
+# A lost write
+
+
+def test_files_that_cannot_be_read_accuse_nobody_and_the_page_says_so() -> None:
+    packed = [write(1_002, node, "wal", b"\xff\xfe") for node in ("n1", "n3")]
+    found = explain([*PUT, *packed, act(2_000, "unlink", "n3", "wal"), *GET])
+    assert found.clues[0] == ANSWER and "compressed, encrypted" in found.lacks[0]
 
 
 def test_a_write_that_was_acknowledged_too_early_accuses_the_node_that_did_so() -> None:
-    found = explain([*PUT, *store(1_001, "n1", 1_002), *store(1_020, "n3", 1_021), *GET])
+    copied = [*store(1_001, "n1", 1_002), *store(1_020, "n3", None)]
+    found = explain([*PUT, *copied, act(1_500, "loss", "n3", "wal", offset=100, size=9), *GET])
     assert (found.node, found.at_ns) == ("n1", 1_009 * MS)
     assert found.clues == [
-        "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1 had synced it; no copy was seen on n2, n3."
+        "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1 had synced it; no copy was seen on n2, n3.",
+        "At 1.500000 s, a fault changed `wal` on n3. That destroyed its unsynced copy of `put 41 to k7`. Then only n1 had it.",
     ]
 
 
-def test_a_node_that_only_passes_a_request_on_is_not_accused() -> None:
-    passed = [
-        send(1_001, "n1>n3", b"put k7 41", 1_002),
-        *store(1_002, "n3", 1_003),
-        send(1_008, "n1<n3", b"done", 1_009),
+def test_a_follower_that_replies_before_its_sync_is_accused_in_place_of_the_leader() -> None:
+    early = [*COPIED[:-2], *store(1_003, "n3", None), send(1_004, "n1<n3", b"stored", 1_005)]
+    found = explain([*early, act(1_500, "loss", "n3", "wal", offset=104, size=1), *GET])
+    assert found.clues[0] == "n3 replied `stored` to n1 at 1.004000 s, before it had synced `put 41 to k7`."
+    assert find_decisive(found) == ("n3", "stored")
+
+
+def test_a_missing_sync_is_not_decisive_if_no_copy_is_lost() -> None:
+    assert explain([*COPIED[:-2], *store(1_003, "n3", None), *GET]).clues[0] == ANSWER
+
+
+def test_no_later_sync_saves_a_copy_after_a_failed_one() -> None:
+    failed = [
+        *store(1_003, "n3", None),
+        act(1_003, "disk", "n3", "wal", b"it fails"),
+        act(1_004, "sync", "n3", "wal"),
     ]
-    assert explain([*PUT, *passed, *store(1_020, "n1", 1_021), *GET]).node == "n3"
+    found = explain([*COPIED[:-2], *failed, act(1_500, "loss", "n3", "wal", offset=100, size=9), *GET])
+    assert "n3 had written it without a completed sync" in found.clues[0]
 
 
-@pytest.mark.parametrize(("lost_ms", "accused"), [(1_500, "n3"), (1_005, "n1")])
-def test_a_lost_change_accuses_its_node_only_after_the_acknowledgement(lost_ms: int, accused: str) -> None:
-    loss = note(lost_ms, "n3", b"the disk drops 1 write to wal")
-    found = explain([*COPIED[:-2], *store(1_003, "n3", None), loss, *GET])
-    assert found.node == accused
-    assert (found.clues[0] == "At 1.500000 s, the disk of n3 drops 1 write to wal.") == (accused == "n3")
+@pytest.mark.parametrize(
+    ("events", "sentence", "row"),
+    [
+        (
+            [act(2_000, "truncate", "n3", "wal", offset=104, size=5)],
+            "truncated `wal` to 104 bytes",
+            "truncates wal",
+        ),
+        ([act(2_000, "unlink", "n3", "wal")], "deleted `wal`", "deletes wal"),
+        ([write(2_000, "n3", "wal", b"set k8 9", 102)], "overwrote a part of `wal`", "writes wal: set k8 9"),
+        (
+            [write(1_999, "n3", "new", b"set k7 40"), act(2_000, "rename", "n3", "wal", b"new")],
+            "renamed `new` over `wal`",
+            "renames new to wal",
+        ),
+        (
+            [act(1_500, "rename", "n3", "old", b"wal"), act(2_000, "unlink", "n3", "old")],
+            "deleted `old`",
+            "deletes old",
+        ),
+    ],
+)
+def test_the_event_that_leaves_too_few_copies_is_decisive(
+    events: list[Event], sentence: str, row: str
+) -> None:
+    found = explain([*COPIED, *events, act(3_000, "unlink", "n1", "wal"), *GET])
+    assert found.clues == [
+        f"At 2.000000 s, n3 {sentence}. That destroyed its synced copy of `put 41 to k7`. Then only n1 had it."
+    ]
+    assert find_decisive(found)[1].startswith(row)
+
+
+@pytest.mark.parametrize(
+    "events",
+    [
+        [act(2_000, "truncate", "n3", "wal", offset=109, size=5)],
+        [write(2_000, "n3", "wal", b"set k7 41 set k8 9", 100)],
+        [write(1_999, "n3", "snapshot", b'{"k6":1,"k7":41}'), act(2_000, "unlink", "n3", "wal")],
+        [write(1_999, "n3", "new", b"set k7 41"), act(2_000, "rename", "n3", "wal", b"new")],
+        [Event(2_000 * MS, "unlink", "n3", "wal")],
+        [act(2_000, "unlink", "n3", "wal"), write(2_500, "n3", "wal", b"set k7 41")],
+        [write(1_999, "n3", "table", bytes(range(1, 200))), act(2_000, "unlink", "n3", "wal")],
+    ],
+    ids=[
+        "before-the-cut",
+        "rewritten",
+        "in-a-snapshot",
+        "in-the-new-file",
+        "failed",
+        "repaired",
+        "compressed",
+    ],
+)
+def test_a_copy_that_may_live_on_is_not_called_destroyed(events: list[Event]) -> None:
+    assert explain([*COPIED, *events, *GET]).clues[0] == ANSWER
+
+
+@pytest.mark.parametrize(
+    ("content", "is_copy"),
+    [
+        (b'{"Key":"k7","Value":"41"}', True),
+        (b"$2\r\nk7\r\n$2\r\n41\r\n", True),
+        (b"\0\0\0\x02k7\0\0\0\x02417", True),
+        (b'{"Key":"k70","Value":"41"}', False),
+        (b'{"Key":"k7","Value":"410"}', False),
+        (b'{"Key":"k7","Value":"5"},{"Index":41}', False),
+        (b"k7 5\nindex 41", False),
+        (b'"k7":"5","k8":"41"', False),
+    ],
+)
+def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool) -> None:
+    found = explain([*COPIED, write(1_500, "n2", "wal", content), *GET])
+    assert ("no copy was seen on n2" not in found.clues[1]) == is_copy
+
+
+# A wrong answer
 
 
 def test_a_safe_write_accuses_the_reader_which_has_asked_nobody() -> None:
-    found = explain([*COPIED, send(59_000, "n1>n2", b"beat", 59_000.8), *GET])
-    assert found.clues == [
-        "n2 gave the answer `get of k7 -> nothing` at 60.000800 s. No copy of `put 41 to k7` was seen there.",
-        "It had heard from no other node for 1 s.",
+    assert explain([*COPIED, send(59_000, "n1>n2", b"beat", 59_000.8), *GET]).clues == [
+        ANSWER,
+        "`put 41 to k7` had been acknowledged. By then, n1, n3 had synced it; no copy was seen on n2.",
+        "No message of another node reached it between the request and the answer, nor in the 999 ms before.",
     ]
 
 
-def test_a_reply_to_an_older_question_is_named_and_shown_where_it_arrives() -> None:
-    old = [send(30_000, "n2>n1", b"may I read?", 30_001), send(30_001, "n2<n1", b"you may", 60_000.8)]
-    found = explain([*COPIED, *old, *GET])
+def test_an_answer_is_followed_back_past_the_node_that_passed_it_on() -> None:
+    passed = [send(60_000.2, "n2>n3", b"get k7", 60_000.4), send(60_000.5, "n2<n3", b"none", 60_000.8)]
+    other = [
+        send(60_000.3, "n2>n3", b"put k7 50", 60_000.4, 40_001),
+        send(60_000.3, "n2>n1", b"beat", 60_000.4),
+    ]
+    found = explain([*COPIED, *passed, *other, *GET])
     assert (
-        found.clues[1]
-        == "It had just read a reply of n1 to a message from 30 s before the request: `you may`."
+        found.clues[0]
+        == "n3 made the answer `get of k7 -> nothing` at 60.000500 s, and n2 only passed it on."
     )
-    assert Row(60_000_800_000, "late", "n1", "you may", "n2", "arrives 30 s late") in found.story
+    assert find_decisive(found) == ("n3", "none")
 
 
-def test_the_story_follows_the_causes_of_the_answer_and_leaves_out_all_else() -> None:
-    asked = [send(60_000.2, "n2>n3", b"who leads?", 60_000.4), send(60_000.4, "n2<n3", b"you", 60_000.8)]
+def test_a_node_that_asks_a_quorum_makes_its_answer_itself() -> None:
+    asked = [send(60_000.2, f"n2>{each}", b"get k7", 60_000.4) for each in ("n1", "n3")]
+    assert explain([*COPIED, *asked, send(60_000.5, "n2<n3", b"none", 60_000.8), *GET]).clues[0] == ANSWER
+
+
+def test_a_follower_that_stores_the_write_which_it_has_passed_on_is_not_accused() -> None:
+    passed = [
+        send(1_001, "n1>n3", b"put k7 41", 1_002),
+        *store(1_002, "n3", 1_003),
+        send(1_003, "n3>n1", b"copy k7 41", 1_004, 40_001),
+        *store(1_004, "n1", None),
+        send(1_008, "n1<n3", b"done", 1_009),
+    ]
+    found = explain([*PUT, *passed, act(1_500, "loss", "n1", "wal", offset=100, size=9), *GET])
+    assert found.clues[0].startswith("n3 acknowledged")
+
+
+def test_a_late_reply_is_shown_where_it_arrives_and_other_traffic_is_left_out() -> None:
+    old = [send(30_000, "n2>n1", b"may I read?", 30_001), send(30_001, "n2<n1", b"you may", 60_000.8)]
     beats = [send(59_900 + n, "n1>n3", b"beat", 59_900.5 + n) for n in range(100)]
-    ping = send(60_000.5, "n1>n2", b"\0\0\x08\x06" + bytes(13), 60_000.8)
-    texts = [
-        row.text for row in explain([*COPIED, *asked, *beats, ping, *GET]).story if row.kind == "message"
-    ]
-    assert texts[-3:] == ["who leads?", "you", "none"] and texts.count("beat") <= 1 and "" not in texts
+    story = explain([*COPIED, *old, *beats, *GET]).story
+    assert Row(60_000_800_000, "late", "n1", "you may", "n2", "arrives 30 s late") in story
+    assert [row.text for row in story if row.kind == "message"] == ["copy k7 41", "may I read?", "none"]
 
 
-def test_a_livelock_is_said_once() -> None:
-    ops = [Op(0, "invoke", "get", "k7", node="n1"), Op(0, "info", "get", "k7", node="n1", time=31_000 * MS)]
-    rounds = [
-        (send(ms, "n1>n2", b"take this snapshot", ms + 1), send(ms + 1, "n1<n2", b"no", ms + 2))
-        for ms in range(1, 30_002, 100)
-    ]
-    found = explain(
-        [*chain(*rounds)],
-        Anomaly(kind="down", message="Down: while only n3 was paused", witness=(0,)),
-        History(HISTORY.header, ops),
-    )
+# No service
+
+WAITING = History(
+    HISTORY.header,
+    [Op(0, "invoke", "get", "k7", node="n1"), Op(0, "info", "get", "k7", node="n1", time=31_000 * MS)],
+)
+OUTAGE = Anomaly(kind="outage", message="", witness=(0,))
+
+
+def list_beats(node: str, answered_until_ms: int) -> list[Event]:
+    beats = [send(ms, f"n1>{node}", b"beat", ms + 1) for ms in range(1, 30_002, 100)]
+    return [*beats, *(send(ms + 1, f"n1<{node}", b"ok", ms + 2) for ms in range(1, answered_until_ms, 100))]
+
+
+def test_the_silent_node_hangs_and_not_the_one_that_repeats_its_message() -> None:
+    found = explain([*list_beats("n2", 2_000), *list_beats("n3", 31_000)], OUTAGE, WAITING)
     assert found.clues == [
-        "n1 sent n2 the same message 301 times in 30 s: `take this snapshot`, and the reply was `no`."
+        "n2 sent nothing after 1.902000 s, although 281 messages reached it until 30.002000 s."
+    ]
+    assert (found.node, found.at_ns) == ("n2", 30_002 * MS)
+
+
+def test_a_paused_node_does_not_hang() -> None:
+    pause = [
+        Op("nemesis", "invoke", "pause", None, {"nodes": ["n2"]}, time=2_000 * MS),
+        Op("nemesis", "ok", "pause", None, {"verified": True}, time=2_000 * MS),
+    ]
+    ops = [
+        Op(0, "invoke", "get", "k7", node="n1"),
+        *pause,
+        Op(0, "info", "get", "k7", node="n1", time=31_000 * MS),
+    ]
+    assert explain(list_beats("n2", 2_000), OUTAGE, History(HISTORY.header, ops)).node == ""
+
+
+def test_a_healthy_heartbeat_accuses_nobody() -> None:
+    found = explain(list_beats("n2", 31_000), OUTAGE, WAITING)
+    assert (found.node, found.clues, found.lacks) == ("", [], ["No single event of this run is decisive."])
+    assert [(row.text, row.remark) for row in found.story if row.kind == "message"] == [
+        ("beat", "sent 301 times"),
+        ("ok", "the reply"),
     ]
 
 
-def test_a_crash_is_explained_by_its_last_input_and_by_a_rare_message() -> None:
-    crash = Anomaly(
-        kind="crash", message="Crash: n2 exited at 50.002 s", witness=(2,), trace=("gap in the log",)
-    )
-    beats = [send(40_000 + n, "n1>n2", b"beat", 40_000.5 + n) for n in range(100)]
-    vote = [
-        send(49_000, "n1>n2", b"vote for me", 49_001, 40_001),
-        send(49_001, "n1<n2", b"yes", 49_002, 40_001),
-    ]
-    last = [send(50_000, "n1>n2", b"beat", 50_001), Event(50_001 * MS, "log", "n2", "", b"gap in the log\n")]
-    assert explain([*beats, *vote, *last], crash).clues == [
-        "n2 logged `gap in the log` at 50.001000 s.",
-        "Its last input came from n1: `beat`.",
-        "n1 sent n2 a rare message at 49.000000 s: `vote for me`, and the reply was `yes`.",
-    ]
-
-
-@pytest.mark.parametrize("synced_ms", [None, 1_002])
-def test_a_crash_names_a_node_that_has_replied_before_its_sync_and_lost_the_write(
-    synced_ms: int | None,
+@pytest.mark.parametrize(("error", "accused"), [("error: no free slot", "n2"), ("error: n3 is down", "")])
+def test_an_error_that_repeats_is_quoted_and_accuses_its_node_unless_it_names_another(
+    error: str, accused: str
 ) -> None:
-    crash = Anomaly(kind="crash", message="Crash: n2 exited at 50.002 s", witness=(2,))
-    copied = [
-        send(1_000, "n1>n3", b"copy k7 41", 1_001),
-        *store(1_001, "n3", synced_ms),
-        send(1_003, "n1<n3", b"ok", 1_004),
+    lines = [act(ms, "log", "n2", "", f"{error}\n".encode()) for ms in range(-100, 30_000, 4_000)]
+    found = explain([*list_beats("n2", 31_000), *lines], OUTAGE, WAITING)
+    assert found.clues == [f"n2 logged `{error}` 8 times, from before the run until 27.900000 s."]
+    assert found.node == accused
+
+
+# A crash
+
+
+def crash(at_ms: int, *trace: str) -> Anomaly:
+    return Anomaly(kind="crash", message="", obligation="node:n2", node="n2", at_ns=at_ms * MS, trace=trace)
+
+
+def test_a_crash_shows_its_last_input_without_blaming_it() -> None:
+    last = [
+        send(50_000, "n1>n2", b"beat", 50_001),
+        act(50_001, "log", "n2", "", b"gap\n"),
+        act(50_001, "exit", "n2"),
     ]
-    clues = explain([*copied, note(1_500, "n3", b"the disk drops 1 write to wal")], crash).clues
-    promise = "n3 had replied `ok` to n1 at 1.003000 s, before it synced `set k7 41`."
-    assert clues == ([] if synced_ms else ["At 1.500000 s, the disk of n3 drops 1 write to wal.", promise])
+    found = explain(last, crash(50_200, "gap"))
+    assert found.clues == ["n2 logged `gap` at 50.001000 s, and exited."]
+    assert [row.text for row in found.story] == ["beat", "gap"]
+
+
+def test_a_failed_start_belongs_to_its_own_process_and_names_the_damage_of_the_file_that_it_read() -> None:
+    seen = {"verified": True, "injected_ns": 1_000 * MS}
+    fault = [
+        Op("nemesis", "invoke", "power-loss", None, {"nodes": ["n2"]}, time=1_000 * MS),
+        Op("nemesis", "ok", "power-loss", None, seen, time=1_000 * MS),
+    ]
+    events = [
+        act(995, "log", "n2", "", b"harmless\n"),
+        act(1_000, "exit", "n2"),
+        *(act(1_000, "loss", "n2", file, offset=512, size=20) for file in ("wal", "other")),
+        act(1_010, "start", "n2"),
+        act(1_011, "open", "n2", "wal"),
+        act(1_012, "exit", "n2"),
+    ]
+    assert explain(events, crash(1_200, "harmless"), History(HISTORY.header, fault)).clues == [
+        "n2 exited at 1.012000 s.",
+        "Its process had started at 1.010000 s, after power-loss n2 at 1.000000 s.",
+        "It had opened `wal`, in which the fault had changed 20 bytes from byte 512 on.",
+    ]
+
+
+# The page
 
 
 def test_the_report_draws_the_story_and_marks_the_value() -> None:
@@ -227,14 +392,14 @@ def list_members() -> tuple[Anomaly, History]:
     ]
     for at_ms, node in ((9_000, "n1"), (9_100, "n2")):
         ops += [Op("probe", each, "member-digest", node=node, time=at_ms * MS) for each in ("invoke", "ok")]
-    differs = Anomaly(kind="diverged", key="n2", message="Members differ", witness=(0, 2, 4), context=(0,))
+    differs = Anomaly(kind="diverged", node="n2", message="Members differ", witness=(0, 2, 4), context=(0,))
     return differs, History(HISTORY.header, ops)
 
 
-def test_a_fault_that_is_only_near_is_a_clue_until_an_experiment_needs_it() -> None:
+def test_a_fault_that_is_only_near_is_not_blamed_until_an_experiment_needs_it() -> None:
     found = explain([], *list_members())
     assert "failpoint" not in "".join(found.witness) and not found.needs
-    assert found.clues[0].startswith("Faults at that time: kill-at-failpoint n2")
+    assert not found.clues and found.story[0].text.startswith("kill-at-failpoint n2")
     tested = explain(
         [],
         *list_members(),
@@ -248,11 +413,11 @@ def test_a_fault_that_is_only_near_is_a_clue_until_an_experiment_needs_it() -> N
 
 
 def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
-    def write(at_ms: int, node: str, index: int) -> Event:
-        return Event(at_ms * MS, "write", node, "db", (b"index\0%c" % index).ljust(512, b"\0"))
+    def page(at_ms: int, node: str, index: int) -> Event:
+        return write(at_ms, node, "db", (b"index\0%c" % index).ljust(512, b"\0"))
 
     hold = Event(1_000 * MS, "hold", "n2", "", b"is held", 1_200 * MS)
-    events = [write(500, "n2", 7), hold, write(1_140, "n1", 8), write(1_150, "n2", 9), write(1_500, "n2", 1)]
+    events = [page(500, "n2", 7), hold, page(1_140, "n1", 8), page(1_150, "n2", 9), page(1_500, "n2", 1)]
     held, written, killed, *_ = explain(events, *list_members()).story
     assert (held.text, killed.kind) == ("is held", "fault")
     assert written.remark == "changed since 0.500000 s: byte 6 (after index) <07> → <09>"
@@ -300,6 +465,8 @@ def test_lines_that_a_green_run_has_with_other_numbers_are_usual() -> None:
         (b"4\r\n\x08\x03\x10\x00\r\n", "{1:3}"),
         (b"\0\0\x09\0\0\0\0\0\x03" + b"\0\0\0\0\x04\x0a\x02k7", 'DATA(3) {1:"k7"}'),
         (msgspec.msgpack.encode([1, b"k7", {"n": None}]), '[1 "k7" {n:null}]'),
+        (b"\x01" + msgspec.msgpack.encode({"Index": 49}), "1 {Index:49}"),
+        (b"\xc1\x82\xa7LastLog0\xa4Te", "<c182a7> LastLog <30> <a4> Te"),
         (b"\xff\xfe/znode\xff", "<fffe> /znode <ff>"),
         (b'{"storage": "file"}', '{"storage": "file"}'),
         (b"\0\0", "<00>"),

@@ -120,7 +120,7 @@ def test_a_driver_repeats_although_it_keeps_objects_in_a_set(place: Path) -> Non
 def test_a_missing_fsync_is_found_and_run_twice(failure: tuple[Path, str]) -> None:
     place, printed = failure
     assert "Lost write" in printed
-    [after] = re.findall(r"(?s)\n(clue     At \S+ s, the disk of n1 drops .*\nnext [^\n]*)", printed)
+    [after] = re.findall(r"(?s)\n(clue     n1 acknowledged .*destroyed.*\nnext [^\n]*)", printed)
     assert count_lines(after) <= 6
     assert json.loads((place / "runs/latest/environment.json").read_text())["again"] == "same"
     assert find_command(place, "--times").endswith("--plugin tiny_store.py --world docker --times 3")

@@ -1,0 +1,98 @@
+"""Follows an answer back through the nodes that passed it on, to the one that made it."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import NamedTuple
+
+from sunder.checkers.health.operations import READS
+from sunder.harness.results.report.why.case import Case, Finding
+from sunder.harness.results.report.why.traffic import SEARCHED_MAX, Traffic
+from sunder.harness.results.report.why.values import Pattern
+from sunder.harness.results.wording import clock, duration, join_items
+from sunder.history.history import Operation
+
+HOPS_MAX, MESSAGES_MAX = 4, 6
+
+
+class Origin(NamedTuple):
+    """The message in which a node has made an answer, and since when it had the request."""
+
+    answer: int
+    asked_ns: int
+    relays: tuple[str, ...] = ()
+    """The nodes that have only passed it on."""
+
+
+def find(case: Case) -> Finding:
+    """Finds the node that made the answer which completes the proof."""
+    op, traffic, events = case.wrong, case.traffic, case.events
+    assert op is not None and op.node, case.anomaly
+    if (origin := find_origin(case, op)) is None:
+        return Finding(at_ns=op.end_ns)
+    answer = events[origin.answer]
+    passed = f", and {join_items(origin.relays, HOPS_MAX)} only passed it on" if origin.relays else ""
+    clues = [f"{answer.node} made the answer `{case.teller.describe(op)}` at {clock(answer.at_ns)}{passed}."]
+    heard = traffic.list_arrivals(answer.node, origin.asked_ns, answer.at_ns)
+    if not heard and traffic.nodes[1:]:
+        earlier = traffic.find_last_arrival(answer.node, answer.at_ns)
+        since = (
+            ""
+            if earlier is None
+            else f", nor in the {duration(origin.asked_ns - traffic.read_arrival_ns(earlier))} before"
+        )
+        clues.append(f"No message of another node reached it between the request and the answer{since}.")
+        heard = [] if earlier is None else [earlier]
+    exchanged = [
+        each
+        for at in heard[::-1][:MESSAGES_MAX]
+        for each in (at, traffic.find_question(at))
+        if each is not None
+    ]
+    return Finding(clues=clues, node=answer.node, at_ns=answer.at_ns, event=origin.answer, events=exchanged)
+
+
+def find_origin(case: Case, op: Operation) -> Origin | None:
+    """Returns None if the capture does not have the answer."""
+    traffic = case.traffic
+    if (answer := traffic.find_answer(op)) is None:
+        return None
+    origin = Origin(answer, op.invoke.time)
+    written = [op.invoke.value] if op.f not in READS else case.list_written_values(op.key)
+    while len(origin.relays) < HOPS_MAX and (hop := _find_hop(traffic, op, Pattern(op.key, written), origin)):
+        request, reply = hop
+        relays = (*origin.relays, case.events[origin.answer].node)
+        origin = Origin(reply, traffic.read_arrival_ns(request), relays)
+    return origin
+
+
+def _find_hop(traffic: Traffic, op: Operation, written: Pattern, origin: Origin) -> tuple[int, int] | None:
+    """Returns the request that a node has passed on, and its reply.
+
+    Such a node asks exactly one other node, and answers as soon as that one has. A node that replicates a write stores
+    it first, or sends it to several nodes, or to one that neither stores it nor sends it further.
+    """
+    events, answer, is_read = traffic.events, traffic.events[origin.answer], op.f in READS
+    during = [
+        *islice(
+            (at for at in traffic.between(origin.asked_ns, answer.at_ns) if at < origin.answer), SEARCHED_MAX
+        )
+    ]
+    carrying = {at for at in during if traffic.has_value(at, written)}
+    own = [at for at in during if events[at].node == answer.node]
+    sent = [at for at in own if traffic.is_between_nodes(at) and events[at].target not in origin.relays]
+    if is_read:
+        sent = [at for at in sent if at not in carrying and traffic.has_key(at, written)]
+    else:
+        sent = [at for at in sent if at in carrying]
+    if len({events[at].target for at in sent}) != 1:
+        return None
+    if not is_read:
+        is_stored_first = any(at in carrying and events[at].kind == "write" and at < sent[0] for at in own)
+        target = events[sent[0]].target
+        if is_stored_first or not any(events[at].node == target for at in carrying):
+            return None
+    inputs = traffic.list_inputs(answer.node, answer.at_ns)
+    hops = [(at, reply) for at in sent if (reply := traffic.find_reply(at)) is not None and reply in inputs]
+    same = [each for each in hops if traffic.describe(each[1]) == traffic.describe(origin.answer)]
+    return (same or hops)[-1] if hops else None

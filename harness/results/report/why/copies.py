@@ -1,0 +1,381 @@
+"""Follows each copy of a write that an answer has missed: received, written, synced, and destroyed.
+
+A copy is a place in a file where the key stands beside this value, or beside a later one. The format of the files is
+unknown, so two controls keep this honest. Other writes must be visible on enough nodes, or nothing is said. And a node
+may still hold the value if it has written a file that cannot be read.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice
+
+from sunder.harness.results.report.why import answers, crashes, payloads
+from sunder.harness.results.report.why.case import Case, Finding
+from sunder.harness.results.report.why.traffic import SEARCHED_MAX, name_file
+from sunder.harness.results.report.why.values import Pattern
+from sunder.harness.results.wording import clock, count, integer, mapping
+from sunder.history.capture import Event
+from sunder.history.history import NEVER, Operation
+
+CONTROLS_MAX, CONTROL_NS, COPIES_MAX, OPAQUE_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
+STAGES = {
+    "synced": "{} had synced it",
+    "written": "{} had written it without a completed sync",
+    "destroyed": "{} had lost it",
+    "received": "{} had only received it",
+    "": "no copy was seen on {}",
+}
+"""How far a write has come on a node."""
+ILLEGIBLE = (
+    "sunder cannot follow the copies of this write, because it finds no values in the nodes' files. They may be "
+    "compressed, encrypted, or written through memory. Turn that off, if the database can."
+)
+
+
+@dataclass
+class Copy:
+    """Some bytes of a file, and the events that wrote and destroyed them."""
+
+    path: str
+    start: int
+    end: int
+    written: int
+    synced_ns: int = NEVER
+    can_sync: bool = True
+    """False after a failed sync, because no later one repairs that."""
+    destroyed: int = NEVER
+
+
+@dataclass
+class Holder:
+    """What one node has seen of a write."""
+
+    received: int | None = None
+    copies: list[Copy] = field(default_factory=list[Copy])
+    unread: dict[str, int] = field(default_factory=dict[str, int])
+    """The files that may hide a copy, each with its first such write."""
+    legible: set[str] = field(default_factory=set[str])
+    """The files in which the key was seen."""
+
+    def holds(self, at: int) -> bool:
+        """Whether it has a copy after this event."""
+        return any(each.written <= at < each.destroyed for each in self.copies)
+
+
+class Ledger:
+    """The copies of one write on each node, until `end_ns`. With `decodes`, it also looks into encoded values."""
+
+    def __init__(self, case: Case, write: Operation, end_ns: int, *, decodes: bool) -> None:
+        self._traffic, self._events, self._decodings = case.traffic, case.events, SEARCHED_MAX * decodes
+        later = case.list_written_values(write.key, write.end_ns) if write.f == "put" else ()
+        self._pattern = Pattern(write.key, [write.invoke.value, *later])
+        self.holders = {node: Holder() for node in case.traffic.nodes}
+        self.period = case.traffic.between(write.invoke.time, end_ns)
+        for at in self.period:
+            event = case.events[at]
+            if holder := self.holders.get(event.target if event.is_message else event.node):
+                self._apply(holder, at, event)
+
+    def list_holders(self, at: int) -> list[str]:
+        return [node for node, each in self.holders.items() if each.holds(at)]
+
+    def count_reached(self, *, in_files: bool) -> int:
+        return sum(
+            bool(each.copies) if in_files else each.received is not None for each in self.holders.values()
+        )
+
+    def find_stage(self, node: str, at: int) -> str:
+        """Returns one of STAGES, for the moment of an event."""
+        holder, at_ns = self.holders[node], self._events[at].at_ns
+        if live := [each for each in holder.copies if each.written <= at < each.destroyed]:
+            return "synced" if any(each.synced_ns <= at_ns for each in live) else "written"
+        if any(each.written <= at for each in holder.copies):
+            return "destroyed"
+        has_arrived = holder.received is not None and self._traffic.read_arrival_ns(holder.received) <= at_ns
+        return "received" if has_arrived else ""
+
+    def describe_stages(self, at: int) -> str:
+        stages: dict[str, list[str]] = {}
+        for node in self.holders:
+            stages.setdefault(self.find_stage(node, at), []).append(node)
+        return "; ".join(
+            words.format(", ".join(stages[each])) for each, words in STAGES.items() if each in stages
+        )
+
+    def _apply(self, holder: Holder, at: int, event: Event) -> None:
+        if event.is_message:
+            if holder.received is None and event.done_ns is not None and self._locate(at):
+                holder.received = at
+            return
+        live = [each for each in holder.copies if each.destroyed == NEVER]
+        own = [each for each in live if each.path == event.target]
+        match event.kind:
+            case "write" | "loss":
+                self._overwrite(holder, own, at)
+            case "truncate":
+                _destroy([each for each in own if each.end > event.offset], at)
+            case "unlink" if event.done_ns is not None:
+                _destroy(own, at)
+                holder.unread.pop(event.target, None)
+            case "rename" if event.done_ns is not None:
+                self._rename(holder, live, at)
+            case "sync" if event.done_ns is not None:
+                for each in own:
+                    each.synced_ns = min(each.synced_ns, event.done_ns) if each.can_sync else each.synced_ns
+            case "disk":
+                for each in own:
+                    each.can_sync = False
+            case _:
+                pass
+
+    def _overwrite(self, holder: Holder, own: list[Copy], at: int) -> None:
+        event = self._events[at]
+        spans = {(event.offset + start, event.offset + end) for start, end in self._locate(at)}
+        hit = [each for each in own if each.start < event.offset + event.size and event.offset < each.end]
+        _destroy([each for each in hit if (each.start, each.end) not in spans], at)
+        spans -= {(each.start, each.end) for each in hit}
+        if event.target.endswith(
+            " (deleted)"
+        ):  # Linux names an open file like this when it has lost its name
+            return
+        synced_ns = event.at_ns if event.kind == "loss" else NEVER
+        if len(holder.copies) < COPIES_MAX:
+            holder.copies += (Copy(event.target, *each, at, synced_ns) for each in sorted(spans))
+        elif spans:
+            holder.unread.setdefault(event.target, at)
+        if event.kind == "write":
+            if self._pattern.has_key(event.content):
+                holder.legible.add(event.target)
+            is_binary = len(event.content.strip(b"\0")) >= OPAQUE_BYTES_MIN and not payloads.is_text(
+                event.content
+            )
+            if event.size > len(event.content) or (is_binary and event.target not in holder.legible):
+                holder.unread.setdefault(event.target, at)
+
+    def _rename(self, holder: Holder, live: list[Copy], at: int) -> None:
+        old, new = self._events[at].content.decode(errors="replace"), self._events[at].target
+        _destroy([each for each in live if each.path == new != old], at)
+        for each in live:
+            if each.path == old or each.path.startswith(f"{old}/"):
+                each.path = new + each.path.removeprefix(old)
+        if old in holder.unread:
+            holder.unread[new] = holder.unread.pop(old)
+
+    def _locate(self, at: int) -> list[tuple[int, int]]:
+        content = self._events[at].content
+        if (found := self._pattern.locate(content)) or not (
+            self._decodings and payloads.may_have(content, self._pattern.key)
+        ):
+            return found
+        self._decodings -= 1
+        start = max(0, content.find(self._pattern.key))
+        return [(start, start + 1)] if self._traffic.has_value(at, self._pattern) else []
+
+
+def find(case: Case, answer: Finding) -> Finding:
+    """Finds the moment since which a write has had too few copies. If it had enough, the wrong `answer` is decisive."""
+    write = case.write
+    assert write is not None, case.anomaly
+    if not case.traffic.between(-NEVER, write.invoke.time):
+        return replace(
+            answer, lacks=["The capture has lost its beginning, which has the write: shrink the run first."]
+        )
+    required = _count_required(case, write)
+    for in_files, decodes in ((True, False), (True, True), (False, True)):
+        ledger = Ledger(case, write, answer.at_ns, decodes=decodes)
+        controls = (
+            Ledger(case, o, o.end_ns + CONTROL_NS, decodes=decodes) for o in _list_controls(case, write)
+        )
+        if any(each.count_reached(in_files=in_files) >= required for each in chain([ledger], controls)):
+            judged = _Copies(case, write, ledger, required)
+            return judged.find_in_files(answer) if in_files else judged.find_in_messages(answer)
+    return replace(answer, lacks=[ILLEGIBLE])
+
+
+class _Copies:
+    def __init__(self, case: Case, write: Operation, ledger: Ledger, required: int) -> None:
+        self._case, self._events, self._ledger, self._required = case, case.events, ledger, required
+        self._write, self._acknowledgement = (
+            f"`{case.teller.request(write)}`",
+            answers.find_origin(case, write),
+        )
+        self._last = ledger.period.stop - 1 if ledger.period else 0
+
+    def find_in_messages(self, answer: Finding) -> Finding:
+        """Without legible files, only one thing is certain: a node that has not received a value has no copy."""
+        events = self._events
+        lacks = [ILLEGIBLE] if any(events[at].kind == "write" for at in self._ledger.period) else []
+        if self._ledger.count_reached(in_files=False) < self._required and (
+            early := self._accuse_acknowledgement()
+        ):
+            return self._add_copies(early)
+        return self._add_copies(replace(answer, lacks=lacks))
+
+    def find_in_files(self, answer: Finding) -> Finding:
+        holders = self._ledger.list_holders(self._last)
+        if answer.node in holders or len(holders) >= self._required:
+            return self._add_copies(self._describe_answer(answer))
+        if (last := self._find_last_destruction()) is None:
+            return self._add_copies(self._accuse_acknowledgement() or self._describe_answer(answer))
+        node = self._events[last].node
+        holder = self._ledger.holders[node]
+        if hiding := [path for path, at in holder.unread.items() if at < last and path not in holder.legible]:
+            doubt = f"{node} may have moved the value to `{name_file(hiding[0])}`, which sunder cannot read."
+            return self._add_copies(
+                replace(answer, lacks=[f"{doubt} So it is unknown whether a copy was destroyed."])
+            )
+        return self._add_copies(self._accuse_destruction(last))
+
+    def _find_last_destruction(self) -> int | None:
+        """Returns the last event that has taken the number of nodes with a copy below the required one."""
+        ledger = self._ledger
+        ends = {copy.destroyed for each in ledger.holders.values() for copy in each.copies} - {NEVER}
+        return next(
+            (
+                at
+                for at in sorted(ends, reverse=True)[:COPIES_MAX]
+                if len(ledger.list_holders(at)) < self._required <= len(ledger.list_holders(at - 1))
+            ),
+            None,
+        )
+
+    def _accuse_destruction(self, at: int) -> Finding:
+        case, event, ledger = self._case, self._events[at], self._ledger
+        left = ledger.list_holders(at)
+        rest = f"Then only {', '.join(left)} had it" if left else "No copy was left"
+        stage = ledger.find_stage(event.node, at - 1)
+        was = "synced" if stage == "synced" else "unsynced"
+        destroyed = f"That destroyed its {was} copy of {self._write}"
+        done = f"At {clock(event.at_ns)}, {_describe_destruction(event)}. {destroyed}. {rest}."
+        if event.kind == "loss":
+            clues = [done, *crashes.describe_disk(case, event.node, event.at_ns, event.at_ns)]
+            if stage == "written" and (early := self._accuse_acknowledgement()):
+                return replace(early, clues=[*early.clues, *clues], events=[*early.events, at])
+            return Finding(clues=clues, node=event.node, at_ns=event.at_ns, event=at)
+        restart = (
+            crashes.describe_start(case, event.node, at)
+            if crashes.is_starting(case, event.node, at)
+            else Finding()
+        )
+        heard = case.traffic.list_heard(event.node, event.at_ns)[-1:] if not restart.clues else []
+        return Finding(
+            clues=[done, *restart.clues],
+            node=event.node,
+            at_ns=event.at_ns,
+            event=at,
+            events=[*heard, *restart.events],
+        )
+
+    def _accuse_acknowledgement(self) -> Finding | None:
+        """Returns the acknowledgement, if too few nodes had synced the write by then.
+
+        If the node had done its own part, and another one had replied before its sync, returns that reply instead.
+        """
+        if self._acknowledgement is None:
+            return None
+        ledger, events, traffic, at = (
+            self._ledger,
+            self._events,
+            self._case.traffic,
+            self._acknowledgement.answer,
+        )
+        stages = {node: ledger.find_stage(node, at) for node in ledger.holders}
+        if [*stages.values()].count("synced") >= self._required:
+            return None
+        own = events[at]
+        clues = [
+            f"{own.node} acknowledged {self._write} at {clock(own.at_ns)}. By then, {ledger.describe_stages(at)}."
+        ]
+        replies = {
+            node: reply
+            for node, each in ledger.holders.items()
+            if each.received is not None and events[each.received].node == own.node
+            if (reply := traffic.find_reply(each.received)) is not None
+            and traffic.read_arrival_ns(reply) <= own.at_ns
+        }
+        for node, reply in replies.items() if stages.get(own.node) == "synced" else ():
+            if ledger.find_stage(node, reply) == "written":
+                replied = (
+                    f"{node} replied {self._case.quote(reply)} to {own.node} at {clock(events[reply].at_ns)}"
+                )
+                early = f"{replied}, before it had synced {self._write}."
+                return Finding(
+                    clues=[early, *clues], node=node, at_ns=events[reply].at_ns, event=reply, events=[at]
+                )
+        heard = traffic.list_heard(own.node, own.at_ns)[-2:]
+        asked = [question for each in heard if (question := traffic.find_question(each)) is not None]
+        return Finding(
+            clues=clues, node=own.node, at_ns=own.at_ns, event=at, events=[*replies.values(), *heard, *asked]
+        )
+
+    def _describe_answer(self, answer: Finding) -> Finding:
+        """Adds where the copies were. A restart of the node between its copy and its answer is worth knowing."""
+        if not self._ledger.period:
+            return answer
+        at = self._last if answer.event is None else answer.event
+        stages = f"By then, {self._ledger.describe_stages(at)}."
+        clues = [*answer.clues[:1], f"{self._write} had been acknowledged. {stages}", *answer.clues[1:]]
+        holder = self._ledger.holders.get(answer.node)
+        start = crashes.find_start(self._case, answer.node, at)
+        if holder and holder.copies and start is not None and holder.copies[0].written < start:
+            restart = crashes.describe_start(self._case, answer.node, at)
+            return replace(answer, clues=[*clues, *restart.clues], events=[*answer.events, *restart.events])
+        return replace(answer, clues=clues)
+
+    def _add_copies(self, found: Finding) -> Finding:
+        """Adds the life of each node's copy to the story."""
+        events, remarks = list[int](), dict[int, str]()
+        for holder in self._ledger.holders.values():
+            for first in holder.copies[:1]:
+                events.append(first.written)
+                is_synced = first.synced_ns != NEVER
+                remarks[first.written] = (
+                    f"synced at {clock(first.synced_ns)}" if is_synced else "never synced"
+                )
+                if (end := max(each.destroyed for each in holder.copies)) != NEVER:
+                    events.append(end)
+                    remarks[end] = (
+                        "its last legible copy is gone" if holder.unread else "its last copy is gone"
+                    )
+        received = (each.received for each in self._ledger.holders.values() if each.received is not None)
+        sent = filter(self._case.traffic.is_between_nodes, received)
+        return replace(found, events=[*found.events, *events, *sent], remarks=remarks)
+
+
+def _destroy(copies: Sequence[Copy], at: int) -> None:
+    for each in copies:
+        each.destroyed = at
+
+
+def _describe_destruction(event: Event) -> str:
+    node, file = event.node, f"`{name_file(event.target)}`"
+    match event.kind:
+        case "truncate":
+            return f"{node} truncated {file} to {count(event.offset, 'byte')}"
+        case "unlink":
+            return f"{node} deleted {file}"
+        case "rename":
+            return f"{node} renamed `{name_file(event.content.decode(errors='replace'))}` over {file}"
+        case "write":
+            return f"{node} overwrote a part of {file}"
+        case _:
+            return f"a fault changed {file} on {node}"
+
+
+def _list_controls(case: Case, write: Operation) -> Iterator[Operation]:
+    """Yields acknowledged writes like this one, the earlier ones first."""
+    clients = case.run.clients
+    own = bisect_left(clients.index, write.index)
+    rows = chain(range(own)[::-1][:SEARCHED_MAX], range(own + 1, len(clients))[:SEARCHED_MAX])
+    similar = (o for o in map(clients.operation, rows) if (o.f, o.type) == (write.f, "ok"))
+    return islice(similar, CONTROLS_MAX)
+
+
+def _count_required(case: Case, write: Operation) -> int:
+    """Returns how many nodes must have a write: its W, or else a majority."""
+    quorums = next(iter(case.run.history.select_observations("quorums")), None)
+    usual = mapping(quorums.value).get("w") if quorums else None
+    return integer(write.invoke.meta.get("w", usual)) or len(case.traffic.nodes) // 2 + 1

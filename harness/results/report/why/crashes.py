@@ -1,0 +1,119 @@
+"""Finds the process that has crashed or raised an alarm, and what the last fault did to the files that it has read."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from itertools import islice
+
+from sunder.harness.core.logs.alarms import COLOR
+from sunder.harness.results.report.why.case import QUOTE_MAX, Case, Finding
+from sunder.harness.results.report.why.traffic import REACTION_NS, name_file
+from sunder.harness.results.wording import clock, count, cut, join_items
+from sunder.history.history import NEVER
+
+START_NS = 10_000_000_000
+"""A process that has not answered a client yet counts as starting for this long."""
+ROUNDING_NS = 1_000_000
+FILES_MAX, CHANGES_MAX, INPUTS_MAX = 2, 4, 2
+CHANGES = ("write", "sync", "truncate", "unlink", "rename")
+
+
+def find(case: Case) -> Finding:
+    """Finds the report of a crash or an alarm in the log of its own process. Without one, the exit is decisive."""
+    anomaly, events, node = case.anomaly, case.events, case.anomaly.node
+    assert anomaly.at_ns is not None, anomaly
+    own = [at for at in case.traffic.between(-NEVER, anomaly.at_ns + ROUNDING_NS) if events[at].node == node]
+    is_exit = anomaly.obligation.startswith("node:")
+    end = next((at for at in reversed(own) if events[at].kind == "exit"), None) if is_exit else None
+    if end is not None:  # the last words of a process may reach its log after its exit
+        own = [at for at in own if events[at].at_ns <= events[end].at_ns]
+        start = find_start(case, node, end)
+        own = [at for at in own if start is None or at > start]
+    report = _find_report(case, [at for at in own if events[at].kind == "log"], end)
+    if (at := end if report is None else report) is None:
+        return Finding(node=node, at_ns=anomaly.at_ns)
+    at_ns = events[at].at_ns
+    what = "exited" if report is None else f"logged `{cut(case.read_line(report), QUOTE_MAX)}`"
+    clue = f"{node} {what} at {clock(at_ns)}{'' if None in (report, end) else ', and exited'}."
+    found = Finding(clues=[clue], node=node, at_ns=at_ns, event=at)
+    if is_starting(case, node, at):
+        restart = describe_start(case, node, at)
+        found = replace(found, clues=[clue, *restart.clues], events=restart.events)
+    heard = case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:]
+    return replace(found, events=[*found.events, *heard])
+
+
+def _find_report(case: Case, logs: list[int], end: int | None) -> int | None:
+    """Returns the log event with the first line of the anomaly's trace. A line long before an exit is not its report."""
+    events = case.events
+    if end is not None:
+        logs = [at for at in logs if events[at].at_ns >= events[end].at_ns - REACTION_NS]
+    texts = {at: COLOR.sub("", events[at].content.decode(errors="replace")) for at in logs}
+    return next((at for line in case.last_words for at in logs if line in texts[at]), None)
+
+
+def find_start(case: Case, node: str, at: int) -> int | None:
+    """Returns the start of the process that a node runs at an event."""
+    events = case.events
+    return next(
+        (each for each in range(at)[::-1] if (events[each].kind, events[each].node) == ("start", node)), None
+    )
+
+
+def is_starting(case: Case, node: str, at: int) -> bool:
+    """Whether the process is young at an event, and has not sent anything yet."""
+    events = case.events
+    if (start := find_start(case, node, at)) is None or events[at].at_ns - events[start].at_ns > START_NS:
+        return False
+    return not any(events[each].node == node and case.traffic.is_payload(each) for each in range(start, at))
+
+
+def describe_start(case: Case, node: str, at: int) -> Finding:
+    """Says after which fault a process has started, and what that fault did to the files that it has opened.
+
+    The events are the last changes of files by the process before it.
+    """
+    events = case.events
+    if (start := find_start(case, node, at)) is None:
+        return Finding()
+    started = f"Its process had started at {clock(events[start].at_ns)}"
+    own = [each for each in range(at) if events[each].node == node]
+    if (
+        end := next((each for each in reversed(own) if each < start and events[each].kind == "exit"), None)
+    ) is None:
+        return Finding(clues=[f"{started}."], events=[start])
+    down_ns = events[end].at_ns, events[start].at_ns
+    faults = [each for each in case.list_faults(*down_ns, node) if each.family in ("kill", "power", "disk")]
+    after = join_items([f"{each.label} at {clock(each.start_ns)}" for each in faults], FILES_MAX)
+    clues = [f"{started}, after {after}." if faults else f"{started}."]
+    opened = {events[each].target: each for each in own if each > start and events[each].kind == "open"}
+    losses = [
+        each for each in own if events[each].kind == "loss" and down_ns[0] <= events[each].at_ns <= down_ns[1]
+    ]
+    damaged = [path for path in reversed(opened) if any(events[each].target == path for each in losses)][
+        :FILES_MAX
+    ]
+    for path in damaged:
+        hit = [events[each] for each in losses if events[each].target == path]
+        first, last = min(each.offset for each in hit), max(each.offset + each.size for each in hit)
+        changed = f"{count(last - first, 'byte')} from byte {first:,} on"
+        clues.append(f"It had opened `{name_file(path)}`, in which the fault had changed {changed}.")
+    clues += describe_disk(case, node, *down_ns)
+    changes = islice(
+        (each for each in reversed(own) if each < end and events[each].kind in CHANGES), CHANGES_MAX
+    )
+    shown = [each for each in losses if events[each].target in damaged][:FILES_MAX]
+    return Finding(clues=clues, events=[*shown, *[*opened.values()][-1:], start, *changes])
+
+
+def describe_disk(case: Case, node: str, start_ns: int, end_ns: int) -> Iterator[str]:
+    """Says in the world's own words what a disk has done in a period, and the last failed sync before that."""
+    events = case.events
+    notes = case.traffic.list_notes(node, -NEVER, end_ns, "disk")
+    own = [at for at in notes if events[at].at_ns >= start_ns]
+    earlier = notes[: len(notes) - len(own)][-1:]
+    failed = [at for at in earlier if own and events[at].target]
+    for group in filter(None, (failed, own)):
+        words = "; ".join(events[at].content.decode(errors="replace") for at in group[:CHANGES_MAX])
+        yield f"On {node} at {clock(events[group[0]].at_ns)}, {cut(words, 2 * QUOTE_MAX)}."

@@ -1,0 +1,80 @@
+"""Finds a key and its value in the bytes of an unknown format.
+
+A value belongs to a key if it follows closely, with no other key and no end of a record between them. That holds for
+most logs, snapshots and messages. It fails for compressed or encrypted bytes, so callers check it on other writes.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+
+from sunder.harness.results.wording import plain
+
+GAP_BYTES_MAX = 120
+
+_TEXT = re.compile(rb"[ -~\r\n\t]*")
+_NUMBER_OR_WORD = re.compile(rb"[\w-]")
+
+
+class Pattern:
+    r"""Matches one key with any of some values.
+
+    >>> Pattern("k7", [41]).locate(b'{"k70":41} {"k7":5},{"n":41} {"k7":"41"}')
+    [(31, 38)]
+    >>> Pattern("k7", [41]).locate(b"\x0a\x02k7\x12\x02410")
+    [(2, 8)]
+    """
+
+    def __init__(self, key: object, values: Iterable[object] = ()) -> None:
+        self.key = plain(key).encode(errors="replace")
+        self._any_key = re.compile(re.sub(rb"\d+", lambda _: rb"\d+", re.escape(self.key)))
+        words = sorted({plain(each).encode(errors="replace") for each in values}, key=len, reverse=True)
+        self._value = re.compile(b"|".join(map(re.escape, words)) or b"(?!)")
+
+    def has_key(self, content: bytes) -> bool:
+        return next(self._find_keys(content), None) is not None
+
+    def locate(self, content: bytes) -> list[tuple[int, int]]:
+        """Returns the start of each such key, and the end of its value."""
+        found: list[tuple[int, int]] = []
+        for start, end in self._find_keys(content):
+            other = self._any_key.search(content, end, end + GAP_BYTES_MAX)
+            for value in self._value.finditer(content, end, other.start() if other else end + GAP_BYTES_MAX):
+                if _is_value(content, end, *value.span()):
+                    found.append((start, value.end()))
+                    break
+        return found
+
+    def _find_keys(self, content: bytes) -> Iterator[tuple[int, int]]:
+        start = content.find(self.key) if self.key else -1
+        while start >= 0:
+            end = start + len(self.key)
+            if _has_length(content, start, end) or not _NUMBER_OR_WORD.match(content, end):
+                yield start, end
+            start = content.find(self.key, end)
+
+
+def _has_length(content: bytes, start: int, end: int) -> bool:
+    """Whether the length precedes a word, as in most binary formats. Then the next byte may look like a letter."""
+    return start > 0 and content[start - 1] in (end - start, 0xA0 + end - start)  # the latter is MessagePack
+
+
+def _is_value(content: bytes, key_end: int, start: int, end: int) -> bool:
+    gap = content[key_end:start]
+    if gap and _has_length(content, start, end) and not _TEXT.fullmatch(gap):
+        return True
+    if not gap or _NUMBER_OR_WORD.match(content, end) or _NUMBER_OR_WORD.match(content, start - 1):
+        return False
+    if not _TEXT.fullmatch(gap):  # a short value may be there by chance
+        return gap.endswith((b"\0", b'"'))
+    ends_line = b"\n" in gap.replace(b"\r\n", b"") and bool(gap.strip())
+    is_size = gap.endswith((b"$", b"*", b"."))  # a length in RESP, or a part of a time
+    return not (ends_line or is_size or _closes_bracket(gap))
+
+
+def _closes_bracket(text: bytes) -> bool:
+    depth = 0
+    for byte in text:
+        depth += (byte in b"{[") - (byte in b"}]")
+        if depth < 0:
+            return True
+    return False
