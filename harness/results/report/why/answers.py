@@ -43,12 +43,7 @@ def find(case: Case) -> Finding:
         )
         clues.append(f"No message of another node reached it between the request and the answer{since}.")
         heard = [] if earlier is None else [earlier]
-    exchanged = [
-        each
-        for at in heard[::-1][:MESSAGES_MAX]
-        for each in (at, traffic.find_question(at))
-        if each is not None
-    ]
+    exchanged = traffic.add_questions(heard[::-1][:MESSAGES_MAX])
     return Finding(clues=clues, node=answer.node, at_ns=answer.at_ns, event=origin.answer, events=exchanged)
 
 

@@ -68,7 +68,7 @@ class Case:
         )
         self.start_ns, self.end_ns = self._find_period()
         self.wrong = self._find_wrong_answer()
-        """The operation of a client whose answer completes the proof."""
+        """The operation of a client whose answer is the likeliest to be wrong. Usually, it completes the proof."""
         self.write = self._find_missed_write()
         """The last acknowledged write of the witness that this answer does not show."""
 
@@ -123,7 +123,8 @@ class Case:
         return max((each for each in ends if each <= first_ns), default=0), last_ns
 
     def _find_wrong_answer(self) -> Operation | None:
-        last = max(self.run.proof(self.anomaly), key=lambda o: o.end_ns, default=None)
+        suspects = [o for o in self.witness if o.index in self.anomaly.suspects]
+        last = max(suspects or self.run.proof(self.anomaly), key=lambda o: o.end_ns, default=None)
         is_answer = last and last.type == "ok" and last.node and last.process not in (NEMESIS, PROBE)
         return last if is_answer else None
 
@@ -132,7 +133,8 @@ class Case:
             return None
         shown = self.wrong and (items(self.wrong.value) or [self.wrong.value])
         keys = [each for each in (self.anomaly.key, self.wrong and self.wrong.key) if each is not None]
-        seen_ns = max((o.end_ns for o in self.witness if o.type == "ok"), default=0)
+        seen = [self.wrong] if self.wrong else self.witness
+        seen_ns = max((o.end_ns for o in seen if o.type == "ok"), default=0)
         writes = (
             o
             for o in self.witness

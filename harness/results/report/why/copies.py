@@ -305,10 +305,9 @@ class _Copies:
                 return Finding(
                     clues=[early, *clues], node=node, at_ns=events[reply].at_ns, event=reply, events=[at]
                 )
-        heard = traffic.list_heard(own.node, own.at_ns)[-2:]
-        asked = [question for each in heard if (question := traffic.find_question(each)) is not None]
+        heard = traffic.add_questions(traffic.list_heard(own.node, own.at_ns)[-2:])
         return Finding(
-            clues=clues, node=own.node, at_ns=own.at_ns, event=at, events=[*replies.values(), *heard, *asked]
+            clues=clues, node=own.node, at_ns=own.at_ns, event=at, events=[*replies.values(), *heard]
         )
 
     def _describe_answer(self, answer: Finding) -> Finding:

@@ -41,7 +41,7 @@ def find(case: Case) -> Finding:
         restart = describe_start(case, node, at)
         found = replace(found, clues=[clue, *restart.clues], events=restart.events)
     heard = case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:]
-    return replace(found, events=[*found.events, *heard])
+    return replace(found, events=[*found.events, *case.traffic.add_questions(heard)])
 
 
 def _find_report(case: Case, logs: list[int], end: int | None) -> int | None:

@@ -134,13 +134,14 @@ def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
 
 def _list_near_faults(case: Case, finding: Finding) -> list[FaultSpan]:
     """Returns the faults that were active on the way to the decisive event. Without one, the way ends with the witness."""
-    times = [case.events[at].at_ns for at in finding.events]
+    shown = [case.events[at] for at in finding.events]
+    times, losses_ns = [each.at_ns for each in shown], [each.at_ns for each in shown if each.kind == "loss"]
     times += (o.invoke.time for o in case.run.proof(case.anomaly) if o.process != NEMESIS)
     if (
         case.anomaly.node and finding.event is None and not finding.is_hang
     ):  # it may be older than the probe that saw it
         return case.list_faults(case.start_ns, case.end_ns, case.anomaly.node)
-    end_ns = case.end_ns if finding.event is None else finding.at_ns
+    end_ns = case.end_ns if finding.event is None else max([finding.at_ns, *losses_ns])
     return case.list_faults(min([end_ns, *times]), end_ns)
 
 

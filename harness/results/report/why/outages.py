@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections import Counter
 from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
@@ -15,6 +15,7 @@ from sunder.harness.results import unusual
 from sunder.harness.results.report.why.case import QUOTE_MAX, Case, Finding
 from sunder.harness.results.report.why.traffic import SAMPLE_MAX
 from sunder.harness.results.wording import clock, count, cut, join_items
+from sunder.history.errors import generalize
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS
 
@@ -35,7 +36,9 @@ KINDS = frozenset(
 
 SILENCE_NS, UNANSWERED_MIN = 1_000_000_000, 2
 """A node is silent if it sends nothing for this long, although so many messages reach it."""
-ERRORS_MAX, EXCHANGES_MAX, REPEATS_MIN, NODES_MAX = 2, 4, 3, 3
+ERRORS_MAX, EXCHANGES_MAX, REPEATS_MIN, NODES_MAX = 2, 3, 3, 3
+LIVELOCK_MIN, USUAL_MIN = 10, 10
+"""A livelock repeats so often. So many earlier exchanges are needed to know the usual ones."""
 
 _ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+")
 
@@ -47,6 +50,13 @@ class Silence(NamedTuple):
     unanswered: list[int]
 
 
+class Exchange(NamedTuple):
+    request: int
+    reply: int | None
+    shape: str
+    """What all exchanges of this type have in common."""
+
+
 def find(case: Case) -> Finding:
     """Finds the node that hangs. If all of them still talk, an error that only one repeats is decisive."""
     start_ns, end_ns = _find_period(case)
@@ -55,8 +65,13 @@ def find(case: Case) -> Finding:
     found = _find_hang(case, start_ns, end_ns) or _find_error(case, errors)
     if found.is_hang:
         return replace(found, clues=[*found.clues, *said])
-    exchanges = dict(_list_exchanges(case, start_ns, end_ns))
-    return replace(found, clues=said, at_ns=found.at_ns or end_ns, events=[*exchanges], remarks=exchanges)
+    groups, remarks = _group_exchanges(case, start_ns, end_ns), dict[int, str]()
+    for group in groups[:EXCHANGES_MAX]:
+        request, reply, _ = group[0]
+        remarks[request] = f"sent {equal:,} times" if (equal := _count_equal(case, group)) > 1 else ""
+        remarks |= {} if reply is None else {reply: "the reply"}
+    clues = [*said, *_describe_livelock(case, groups, start_ns)]
+    return replace(found, clues=clues, at_ns=found.at_ns or end_ns, events=[*remarks], remarks=remarks)
 
 
 def _find_period(case: Case) -> tuple[int, int]:
@@ -170,16 +185,38 @@ def _find_error(case: Case, errors: list[list[Line]]) -> Finding:
     return Finding(node=line.node, at_ns=line.at_ns, event=at)
 
 
-def _list_exchanges(case: Case, start_ns: int, end_ns: int) -> Iterator[tuple[int, str]]:
-    """Yields the last one of each common kind of message between two nodes, and its reply. It may well be healthy."""
+def _group_exchanges(case: Case, start_ns: int, end_ns: int) -> list[list[Exchange]]:
+    """Returns the last requests between nodes in a period, grouped by their types and their replies. The largest comes first."""
     traffic, events = case.traffic, case.events
     sent = (at for at in reversed(traffic.between(start_ns, end_ns)) if traffic.is_between_nodes(at))
-    alike: dict[tuple[str, str, str], list[int]] = {}
+    alike: dict[tuple[str, str, str], list[Exchange]] = {}
     for at in islice(sent, SAMPLE_MAX):
         if traffic.is_payload(at) and not traffic.is_reply(at) and traffic.read_arrival_ns(at) <= end_ns:
-            alike.setdefault((events[at].node, events[at].target, traffic.find_shape(at)), []).append(at)
-    for same in sorted(alike.values(), key=len, reverse=True)[:EXCHANGES_MAX]:
-        equal = sum(events[at].content == events[same[0]].content for at in same)
-        yield same[0], f"sent {count(equal, 'time')}" if equal > 1 else ""
-        if (reply := traffic.find_reply(same[0])) is not None:
-            yield reply, "the reply"
+            reply = traffic.find_reply(at)
+            answered = "" if reply is None else generalize(traffic.describe(reply)[:QUOTE_MAX])
+            exchange = Exchange(at, reply, f"{traffic.find_shape(at)} {answered}")
+            alike.setdefault((events[at].node, events[at].target, exchange.shape), []).append(exchange)
+    return sorted(alike.values(), key=len, reverse=True)
+
+
+def _count_equal(case: Case, group: list[Exchange]) -> int:
+    return sum(case.events[each.request].content == case.events[group[0].request].content for each in group)
+
+
+def _describe_livelock(case: Case, groups: list[list[Exchange]], start_ns: int) -> list[str]:
+    """Describes an exchange that repeats without change, unless it was also common before any fault, as a heartbeat is."""
+    calm_ns = min([start_ns, *(each.start_ns for each in case.faults)])
+    usual = Counter(each.shape for group in _group_exchanges(case, -NEVER, calm_ns) for each in group)
+    for group in groups if usual.total() >= USUAL_MIN else ():
+        request, reply, shape = group[0]
+        if (
+            reply is not None
+            and usual[shape] < REPEATS_MIN
+            and (equal := _count_equal(case, group)) >= LIVELOCK_MIN
+        ):
+            sent = f"{case.events[request].node} sent {case.events[request].target} the same message {equal:,} times"
+            return [
+                f"{sent}: {case.quote(request)}. The reply was {case.quote(reply)}.",
+                f"Such an exchange was rare or absent before {clock(calm_ns)}. Either side may be at fault.",
+            ]
+    return []

@@ -17,6 +17,7 @@ from sunder.harness.results.report.why import payloads
 from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.crashes import find_start
 from sunder.harness.results.report.why.traffic import name_file, shorten
+from sunder.harness.results.report.why.values import Pattern
 from sunder.harness.results.unusual import CLIENTS, make_template
 from sunder.harness.results.wording import clock, count, duration, integer, mapping, plain
 from sunder.history.capture import Event
@@ -132,7 +133,7 @@ class Story:
             yield Row(each.at_ns, "log", each.node, log_lines.flatten(each.text))
 
     def _list_background(self) -> Iterator[int]:
-        """Yields what other threads write while one is held at a failpoint, and the last rare messages of the node."""
+        """Yields what other threads write while one is held at a failpoint, and the last rare messages, such as votes."""
         traffic, events, finding = self._traffic, self._events, self._finding
         for fault in reversed(self._faults):
             for node in fault.effects:
@@ -144,12 +145,18 @@ class Story:
                     yield from (hold, *islice(writes, HELD_MAX))
         if finding.event is None:
             return
-        times = [finding.at_ns - RECENT_NS, *(events[at].at_ns for at in finding.events)]
-        earlier = reversed(traffic.between(min(times), finding.at_ns))
-        own = (at for at in earlier if finding.node in (events[at].node, events[at].target))
-        rare: dict[str, int] = {}
+        shown = [events[at] for at in finding.events]
+        nodes = {finding.node, *(each.node for each in shown if each.target == finding.node)}
+        since_ns = min([finding.at_ns - RECENT_NS, *(each.at_ns for each in shown)])
+        earlier = reversed(traffic.between(since_ns, finding.at_ns))
+        own = (at for at in earlier if {events[at].node, events[at].target} & nodes)
+        keys = [Pattern(each) for each in self._case.keys]
+        rare: dict[tuple[str, str, str], int] = {}
         for at in islice(traffic.list_rare(own), LINES_MAX * RARE_MAX):
-            rare.setdefault(traffic.find_shape(at), at)
+            if not any(
+                each.has_any_key(events[at].content) for each in keys
+            ):  # that is the work of other clients
+                rare.setdefault((events[at].node, events[at].target, traffic.find_shape(at)), at)
         for at in [*rare.values()][:RARE_MAX]:
             yield from (each for each in (at, traffic.find_reply(at)) if each is not None)
 

@@ -24,7 +24,8 @@ SEARCHED_MAX, SAMPLE_MAX = 2_000, 5_000
 REACTION_NS = 60_000_000
 """A node that runs reacts to its input within this time, even after a stall."""
 STEPS_MAX = 12
-RARE_SHARE = 0.03
+RARE_SHARE = 0.2
+"""A type of message is rare if the commonest one is five times as frequent."""
 
 Span = tuple[str, int, int]
 """A node, and the times at which something has begun and ended there."""
@@ -136,6 +137,10 @@ class Traffic:
         )
         return None if last is None or self.events[last].route == route else last
 
+    def add_questions(self, messages: Iterable[int]) -> list[int]:
+        """Returns some messages, and after each reply the request that it answers."""
+        return [each for at in messages for each in (at, self.find_question(at)) if each is not None]
+
     def is_reply(self, at: int) -> bool:
         """Only a server replies, and its port is the lower one."""
         return (route := self.events[at].route) is not None and route[0][1] < route[1][1]
@@ -213,8 +218,13 @@ class Traffic:
         messages = [at for at in range(len(self.events)) if self.is_between_nodes(at)]
         shapes = Counter(map(self.find_shape, messages[:: 1 + len(messages) // SAMPLE_MAX]))
         for at in islice(filter(self.is_between_nodes, places), SEARCHED_MAX):
-            is_rare = shapes[self.find_shape(at)] <= RARE_SHARE * shapes.total()
-            if is_rare and self.describe(at) and not self.is_reply(at):
+            is_rare = shapes[self.find_shape(at)] <= RARE_SHARE * max(shapes.values())
+            if (
+                is_rare
+                and self.describe(at)
+                and not self.is_reply(at)
+                and self.events[at].done_ns is not None
+            ):
                 yield at
 
 

@@ -313,6 +313,23 @@ def test_a_healthy_heartbeat_accuses_nobody() -> None:
     ]
 
 
+def test_an_exchange_that_repeats_only_since_the_outage_is_a_livelock_of_both_sides() -> None:
+    usual = [
+        each
+        for ms in range(-2_000, 0, 100)
+        for each in (send(ms, "n1>n2", b"beat", ms + 1), send(ms + 1, "n1<n2", b"ok", ms + 2))
+    ]
+    refused = [
+        msgspec.structs.replace(each, content=each.content.replace(b"ok", b"no"))
+        for each in list_beats("n2", 31_000)
+    ]
+    found = explain([*usual, *refused, *list_beats("n3", 31_000)], OUTAGE, WAITING)
+    assert (found.node, found.clues[0]) == (
+        "",
+        "n1 sent n2 the same message 301 times: `beat`. The reply was `no`.",
+    )
+
+
 @pytest.mark.parametrize(("error", "accused"), [("error: no free slot", "n2"), ("error: n3 is down", "")])
 def test_an_error_that_repeats_is_quoted_and_accuses_its_node_unless_it_names_another(
     error: str, accused: str
