@@ -29,6 +29,8 @@ OUTAGES = frozenset({*_ABSENCES, "client", "network", "slow-disk", "throttle"})
 
 OUTAGE = "outage"
 
+UNSYNCED_START = "unsynced_start"
+
 KNOBS = "knobs"
 """The name for all internal constants of the built-in store, such as `merkle.BULK_MAX`."""
 
@@ -105,7 +107,7 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
     own = [pair for pair in configuration.screen_settings(settings).options if pair not in preset]
     tuning = {name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())}
     if risks_first_files(settings, schedule):
-        tuning["unsynced_start"] = "true"
+        tuning[UNSYNCED_START] = "true"
     return Conditions(
         faults=tuple(sorted(list_faults(schedule))),
         tuning=tuning,

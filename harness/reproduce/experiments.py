@@ -23,6 +23,7 @@ from sunder.harness.reproduce.shrinking import edits, excerpts, passes
 from sunder.harness.reproduce.shrinking.oracle import BudgetSpent, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
+from sunder.harness.results.report.why import needs
 from sunder.harness.results.report.why.needs import FAILURES_MIN, NeededFault, Needs
 from sunder.machine.draws import MOMENT_BITS
 from sunder.nemeses import pacing
@@ -70,9 +71,11 @@ def find_needs(
     needed = {each.line for each in experiments.needed}
     left = {experiments.lines[each[0].order]: each for each in groups}
     others = [line for line in left if line not in (*needed, *experiments.needless)]
+    earlier = needs.read(source.folder) if source.folder else []
     return Needs(
         anomaly=message,
         attempts=oracle.count,
+        settings=next((each.settings for each in earlier if each.anomaly == message), {}),
         needed=experiments.needed[::-1],
         unclear=[line for line in others if left[line] in fragile],
         untested=[line for line in others if left[line] not in fragile],

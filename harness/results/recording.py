@@ -99,13 +99,13 @@ class Recording:
             raise _unwritable(folder, problem) from None
         return recording
 
-    def save(self, result: Result) -> Result:
-        """Writes the verdict and everything that the run recorded. Returns the result, which now knows its folder."""
+    def save(self, result: Result, files: Mapping[str, bytes] = {}) -> Result:
+        """Writes the verdict, everything that the run recorded, and these `files`. Returns the result, which now knows its folder."""
         recorded = result.recorded
         known = {"scheduled": result.repeated is not None, "trace": recorded.trace, "again": result.again}
         self.environment |= {**recorded.environment, "duration_seconds": round(result.seconds, 3)}
         self.environment |= {key: value for key, value in known.items() if value}
-        more: dict[str, bytes | str] = {}
+        more: dict[str, bytes | str] = {**files}
         if result.repeated is not None:
             more[run_files.SCHEDULE] = schedules.encode_schedule(result.repeated)
         more |= {f"{run_files.NODES}/{node}.log": log for node, log in recorded.logs.items()}

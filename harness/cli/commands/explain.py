@@ -144,7 +144,11 @@ def _is_due(saved: SavedRun, evidence: explanation.Evidence, anomaly: Anomaly) -
     """Whether to experiment without being asked. A capsule may come from a stranger."""
     is_exact = find_world(saved.settings.world).deterministic and not saved.environment.get("interrupted")
     is_capsule = saved.folder.resolve().is_relative_to(UNPACKED.resolve())
-    return is_exact and not is_capsule and all(each.anomaly != anomaly.message for each in evidence.needs)
+    return (
+        is_exact
+        and not is_capsule
+        and not any(each.anomaly == anomaly.message and each.attempts for each in evidence.needs)
+    )
 
 
 def _experiment(

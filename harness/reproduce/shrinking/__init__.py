@@ -14,14 +14,17 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.health.episodes import timeline_of
 from sunder.harness.common import progress, screen
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import DATABASES, find_world, fitting
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import inputs
+from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.shrinking import passes
 from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
@@ -29,6 +32,7 @@ from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
+from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.nemeses.schedule import Schedule
 
@@ -63,6 +67,8 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     """Whether every event is known to be needed."""
     knows_needs: bool = False
     """Whether each kind of fault and each setting is known to be needed."""
+    needed_settings: dict[str, str] = {}
+    """The settings whose default has lost the failure, with their values."""
     instead: Sequence[str] = ()
     """What happens without each of `schedule.events`, or "" if that was not tried."""
     interrupted: bool = False
@@ -168,6 +174,7 @@ def _search(
         oracle.until = end if operations_seconds is None else min(end, time.monotonic() + reserve_seconds)
         is_minimal = s.found is not None and len(instead) == len(s.best.events)
         is_rare = world.pins_choices and not _make_frequent(s)
+    tuning = find_conditions(s.settings, s.best).tuning
     return s.settings, Shrunk(
         schedule=s.best,
         attempts=oracle.count,
@@ -177,6 +184,7 @@ def _search(
         minimal=is_minimal,
         is_rare=is_rare,
         knows_needs=s.knows_needs,
+        needed_settings={name: value for name, value in tuning.items() if name in s.needed_settings},
         instead=instead,
         interrupted=s.interrupted,
         why=f"it failed in none of {oracle.count} attempts in {time.monotonic() - began:.0f} s",
@@ -274,5 +282,24 @@ def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path 
     recording = Recording.begin(replace(settings, seed=shrunk.result.seed), repeats="small", folder=folder)
     failure = msgspec.to_builtins(shrunk.wanted)
     recording.environment |= {"shrunk_from": source.name, run_folder.FAILURE: failure}
-    recording.save_all(shrunk.result)
+    more = {run_files.NEEDS: msgspec.json.encode(_list_needs(shrunk))} if shrunk.needed_settings else {}
+    recording.report(recording.save(shrunk.result, more))
     return recording
+
+
+def _list_needs(shrunk: Shrunk) -> list[Needs]:
+    """Returns what shrinking has shown about the anomaly that it has kept. No control has tested its faults."""
+    assert shrunk.result is not None, shrunk
+    faults = [op.index for op in timeline_of(shrunk.result.history).faults]
+    return [
+        Needs(
+            anomaly=anomaly.message,
+            attempts=0,
+            unclear=faults if shrunk.minimal else [],
+            untested=[] if shrunk.minimal else faults,
+            settings=shrunk.needed_settings,
+        )
+        for verdict in shrunk.result.checks
+        for anomaly in verdict.anomalies
+        if (verdict.checker, anomaly.kind, anomaly.key) == shrunk.failure
+    ]

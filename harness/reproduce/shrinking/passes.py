@@ -23,7 +23,7 @@ from sunder.harness.core.spec.declaration import list_refused_faults
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.judging.prefix_judge import can_judge_early
-from sunder.harness.reproduce.conditions import MILDER, list_faults, risks_first_files
+from sunder.harness.reproduce.conditions import MILDER, UNSYNCED_START, list_faults, risks_first_files
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
@@ -215,15 +215,20 @@ def find_needs(s: Shrinker) -> None:
     replace_kind("kill", "power-loss")  # it is simpler only beside a power loss
     if risks_first_files(s.settings, s.best):
         synced = replace(s.best, config={**s.best.config, "synced_start": True})
-        s.consider(synced, "a synced start", replace(s.settings, synced_start=True))
+        if not s.consider(synced, "a synced start", replace(s.settings, synced_start=True)):
+            s.needed_settings |= {UNSYNCED_START}
     _reset_settings(s, edits.list_tuning(s.best))
 
 
 def _reset_settings(s: Shrinker, names: Sequence[str]) -> None:
     """Resets these options at once, or else each half of them."""
-    if not s.consider(edits.reset_tuning(s.best, names), "default settings") and (half := len(names) // 2):
+    if s.consider(edits.reset_tuning(s.best, names), "default settings"):
+        return
+    if half := len(names) // 2:
         _reset_settings(s, names[:half])
         _reset_settings(s, names[half:])
+    else:
+        s.needed_settings |= {*names}
 
 
 def remove_nodes(s: Shrinker) -> None:

@@ -51,6 +51,8 @@ class Shrinker:
     futile: frozenset[object] = frozenset()
     """The passes that have lost their turn."""
     knows_needs: bool = False
+    needed_settings: frozenset[str] = frozenset()
+    """The settings whose default has lost the failure. A smaller schedule may have done without them since."""
     interrupted: bool = False
 
     @property

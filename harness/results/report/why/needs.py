@@ -37,6 +37,9 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
     anomaly: str
     """Its message."""
     attempts: int
+    """0 if only shrinking has found these results."""
+    settings: dict[str, str] = {}
+    """With the default of one of these, shrinking has lost the failure."""
     needed: list[NeededFault] = []
     unclear: list[int] = []
     """Without one of these, the exact run passes. But no control has ruled out chance."""
@@ -73,6 +76,8 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
             yield f"This exact run passes without one of these, which may be chance: {_name_faults(unclear)}."
         if untested := [spans[line] for line in reversed(self.untested) if line in spans]:
             yield f"No experiment has decided on {_name_faults(untested)}."
+        if settings := [f"{name}={value}" for name, value in self.settings.items()]:
+            yield f"It needs {join_items(settings, LISTED_MAX)}: with the default, shrinking has lost the failure."
         if self.needless:
             yield f"It does not need {count(self.needless, 'other fault' if self.needed or unclear or untested else 'fault')}."
         if self.certain_ns is not None:
