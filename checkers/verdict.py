@@ -532,6 +532,7 @@ def anomaly(
     steps: Iterable[Step],
     *,
     context: Iterable[Step] = (),
+    context_max: int = CONTEXT_MAX,
     obligation: str = "",
     node: str | None = None,
     at_ns: int | None = None,
@@ -541,7 +542,7 @@ def anomaly(
     The steps must prove the anomaly by themselves (checkers/witness/minimal_witness.py checks this). The operations in `context`
     only help to understand it.
     """
-    steps, extra = list(steps), list(context)[:CONTEXT_MAX]
+    steps, extra = list(steps), list(context)[:context_max]
     needed = {op.index for op, _ in steps}
     why: dict[int, str] = {}
     for op, reason in steps + [step for step in extra if step[0].index not in needed]:

@@ -46,6 +46,9 @@ ANSWERS = ("unchanged", "garbled")
 
 UNSENT = ("no-connection", "connection-refused")
 
+UNANSWERED = (*UNSENT, "timeout", "disconnected", "client-killed", "client-exited")
+"""The classes of errors that are no answer of a node."""
+
 
 class ClassifiedError(Exception):
     """An exception that can say which class its error has."""

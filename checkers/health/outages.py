@@ -23,11 +23,13 @@ from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.health.last_answers import list_last_answers
 from sunder.checkers.health.operations import identify_client, kind_of, locate, may_need_lock
 from sunder.checkers.health.steps import describe_failpoint, description, find_injection, name_of
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
+    OPERATIONS_MAX,
     Anomaly,
     Checker,
     Step,
@@ -188,7 +190,7 @@ class Outages(Checker):
             # An excused outage must not hide a shorter one after the same fault.
             worst = longest if len(unexcused) == len(every) else _longest(faults, unexcused, shortest_ns)
             anomalies = [
-                _too_long(fault, outage, allowed)
+                _too_long(history, fault, outage, allowed)
                 for fault, outage in zip(faults, worst, strict=True)
                 if outage is not None and outage.ns > allowed * 1e9
             ]
@@ -196,7 +198,7 @@ class Outages(Checker):
             if history.header.keeps_books or not history.header.families:
                 first_ns = faults[0].op.invoke.time if faults else sys.maxsize
                 early = [each for each in unexcused if _began_early(each, first_ns, allowed * 1e9)]
-                anomalies[:0] = [_too_long(None, each, allowed) for each in early]
+                anomalies[:0] = [_too_long(history, None, each, allowed) for each in early]
             evidence |= excuses.summarize()
         judged = allowed is not None
         has_measured = faults or (judged and not history.header.families)
@@ -442,7 +444,7 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
     ]
 
 
-def _too_long(fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
+def _too_long(history: History, fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
     back = "" if outage.after else ", and none later"
     what = f"no {outage.only} succeeded" if outage.only else "no client was served"
     when = f"after {fault}" if fault else f"from {outage.begin_ns / 1e9:.1f} s on, before any fault"
@@ -454,4 +456,7 @@ def _too_long(fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
         slowest.setdefault(op.node, op)
     steps += [(op, "did not succeed during the outage") for op in [*slowest.values()][:WAITING_SHOWN]]
     context = [(outage.after, "the first operation that succeeded after the outage")] if outage.after else []
-    return anomaly("outage" if fault else "outage-without-fault", None, message, steps, context=context)
+    alike = (op for op in history.client if not outage.only or kind_of(op) == outage.only)
+    context += list_last_answers(history, alike, outage.end_ns)
+    kind = "outage" if fault else "outage-without-fault"
+    return anomaly(kind, None, message, steps, context=context, context_max=OPERATIONS_MAX)

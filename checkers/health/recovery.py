@@ -11,15 +11,16 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers.health.episodes import Span, timeline_of
-from sunder.checkers.health.errors import is_answer, is_fault_of_client, is_known
+from sunder.checkers.health.errors import is_fault_of_client, is_known
 from sunder.checkers.health.excuses import Cover, Excuses
 from sunder.checkers.health.formation import Formation, Formed
+from sunder.checkers.health.last_answers import is_served, list_last_answers
 from sunder.checkers.health.operations import is_write, kind_of
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import SILENCE, Silence, read_observations
-from sunder.checkers.verdict import Anomaly, Proof, Step, anomaly, mark_unmet
+from sunder.checkers.verdict import OPERATIONS_MAX, Anomaly, Proof, Step, anomaly, mark_unmet
 from sunder.history.durations import duration_seconds
-from sunder.history.errors import ErrorClass, classify_text, generalize
+from sunder.history.errors import UNANSWERED, ErrorClass, classify_text, generalize
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import SETTLE
 from sunder.nemeses.harm import DISK_ERRORS
@@ -38,6 +39,8 @@ class _Failure(NamedTuple):
     steps: list[Step]
     faults: list[Operation]
     """The faults before it."""
+    kind: str = ""
+    """The kind of operation that fails, if it is only one."""
 
 
 def judge_recovery(history: History, excuses: Excuses) -> Anomaly | Proof | None:
@@ -52,9 +55,17 @@ def judge_recovery(history: History, excuses: Excuses) -> Anomaly | Proof | None
     ):
         if not (cover := excuse_lasting_failure(excuses, each.error_class, each.span)):
             context = [(fault, "the last fault before that") for fault in each.faults[-1:]]
+            alike = (op for op in history.client if not each.kind or each.kind in _list_kinds(history, op))
+            context += list_last_answers(history, alike, NEVER)
             message = f"Never recovered: {each.text}"
             return anomaly(
-                "never-recovered", None, message, each.steps, context=context, obligation=OBLIGATION
+                "never-recovered",
+                None,
+                message,
+                each.steps,
+                context=context,
+                context_max=OPERATIONS_MAX,
+                obligation=OBLIGATION,
             )
         reason = f"{each.text}, which the {cover.episode} may explain{advise_restart(history)}"
         doubts.append(mark_unmet(OBLIGATION, reason))
@@ -81,15 +92,23 @@ def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Pro
                 [(probe, "all requests timed out")],
                 [(each.cause, "the error") for each in causes[-1:]],
             )
+            own = (op for op in history.client if op.node == silence.node)
+            context += list_last_answers(history, own, probe.end_ns, _has_any_answer, "answered")
             yield anomaly(
                 "hung-node",
                 None,
                 f"Hung node: {text}",
                 steps,
                 context=context,
+                context_max=OPERATIONS_MAX,
                 obligation=OBLIGATION,
                 node=silence.node,
             )
+
+
+def _has_any_answer(op: Operation) -> bool:
+    """Whether the node has answered, even with an error."""
+    return op.type == "ok" or (op.complete is not None and op.error_class not in UNANSWERED)
 
 
 def excuse_lasting_failure(
@@ -129,7 +148,7 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
     failed: dict[str, list[Operation]] = {}
     for op in history.client:
         for kind in _list_kinds(history, op):
-            if op.type == "ok" or is_answer(op) or is_fault_of_client(op):
+            if is_served(op) or is_fault_of_client(op):
                 served[kind], failed[kind] = op, []
             elif kind in served:
                 failed[kind].append(op)
@@ -150,7 +169,7 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
             )
             steps = [(last, "the last one that was served"), (late[-1], "the last attempt")]
             yield _Failure(
-                text, late[-1].error_class, Span(last.invoke.time, late[-1].end_ns), steps, earlier
+                text, late[-1].error_class, Span(last.invoke.time, late[-1].end_ns), steps, earlier, kind
             )
 
 

@@ -2,18 +2,24 @@
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from textwrap import shorten
 from typing import Any, cast
 
 from sunder.checkers.observations import find_primaries
 from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.transactions import transaction
-from sunder.checkers.verdict import Anomaly, ids, value_text
+from sunder.checkers.verdict import Anomaly, ids, readable, value_text
 from sunder.checkers.witness.subhistory import Source
+from sunder.history.errors import UNANSWERED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import HOLD, NEMESIS, PROBE
 
 OTHERS_SHOWN_MAX = 3
 """The maximum number of unrelated ids to list. If there are more, the text only says how many."""
+
+ERROR_MAX = 120
+
+NO_ANSWER = "no answer"
 
 EDGE_MEANING = {
     "superseded": "the later write replaced the earlier one, directly or through other writes",
@@ -105,11 +111,11 @@ def result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:
 def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa: PLR0912  one case for each operation
     done = op.complete
     if op.f == "txn":
-        return {"ok": "committed", "fail": "aborted"}.get(op.type, "no answer, may have committed")
+        return {"ok": "committed", "fail": "aborted"}.get(op.type, f"{NO_ANSWER}, may have committed")
     if op.type == "fail":
         return "failed, without effect" if op.f in ("put", "delete", "add", "remove", "cas") else "failed"
     if done is None or op.type == "info":
-        return "no answer, may have taken effect"
+        return f"{NO_ANSWER}, may have taken effect"
     answer: Any = done.value
     match op.f:
         case "read" if isinstance(answer, int):  # the value of a counter
@@ -135,6 +141,8 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa
         case "logs":
             count = sum(len(matches) for matches in answer.values())
             return f"{count} suspicious lines in the logs of {len(answer)} nodes"
+        case "silence" if op.process == PROBE:
+            return f"{answer['node']} did not answer for {answer['seconds']:g} s ({answer['error']})"
         case "processes":
             return "exits and restarts"
         case "digest":
@@ -278,7 +286,11 @@ class WitnessText:
     def result(self, op: Operation) -> str:
         if self.anomaly.table and op.type == "ok":
             return "answered"  # the table has the answers
-        return result_text(op, self.anomaly.key, self.ids)
+        if op.type == "ok" or not op.error or op.process in (NEMESIS, PROBE):
+            return result_text(op, self.anomaly.key, self.ids)
+        error = shorten(readable(" ".join(op.error.split())), ERROR_MAX, placeholder=" …")
+        outcome = result_text(op, self.anomaly.key, self.ids)
+        return f"{outcome if op.error_class in UNANSWERED else outcome.replace(NO_ANSWER, 'error')} ({error})"
 
     def why(self, op: Operation) -> str:
         """Returns the role of the operation in the witness."""

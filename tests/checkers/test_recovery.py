@@ -88,7 +88,8 @@ def test_an_operation_that_never_works_again_is_shown_with_its_last_attempt() ->
     history = record(KILL, refuse(), call(15, error="full"), read("n1"))
     [found] = run_checker("availability", history).anomalies
     assert found.message.endswith("for 11 s without any fault (full)")
-    assert [op.error for op in history.at(found.witness) if op.type == "fail"] == ["full"]
+    assert [op.error for op in history.at(found.proof) if op.type == "fail"] == ["full"]
+    assert sorted(op.node for op in history.at(found.context) if op.type == "fail") == ["n1", "n2", "n3"]
 
 
 def test_a_known_error_may_last_on_one_key_but_not_on_all() -> None:

@@ -312,6 +312,7 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     source = msgspec.structs.replace(saved(), settings=settings, schedule=whole)
     small, found = shrinking.shrink(source, {}, source.list_failures(), 1e6, operations_seconds=0)
     assert found.knows_needs and find_conditions(small, found.schedule).words == needs
+    assert found.needed_settings == {"history": "2"}
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
 
