@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from case_folders import copy_case
 from commands import printed, python, refused
 
 from sunder.harness.cli.main import call
@@ -85,3 +86,21 @@ def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Pa
     python("-m", "sunder", "run", "--plant", "exchange-overwrites", "--seed", "1", at=tmp_path)
     clue = r"Versions of k17: no put replaced 230.*n1 was the first to store k17 without 230"
     assert re.search(clue, (tmp_path / "runs/latest/why.txt").read_text(), re.DOTALL)
+
+
+@pytest.mark.slow
+def test_a_small_run_names_the_setting_that_it_needs_before_and_after_experiments(tmp_path: Path) -> None:
+    case, database = copy_case(tmp_path), tmp_path / "simdb.py"
+    tuned = database.read_text().replace('wrong", "none")', 'wrong", "none", varies=("loses-tail",))')
+    database.write_text(tuned.replace('lag", 0)', 'lag", 0, varies=(1,))'))
+    faults = "--faults '[{at: 0.5s, fault: kill, nodes: n1, for: 0.2s}]'"
+    options = "--nodes 3 --rate 20 --time 1s --seed 1 --option defect=loses-tail,lag_ms=1"
+    assert (
+        case.judge(f"run --world sim --client simdb.py --workload counter {options} {faults}")["verdict"]
+        == "invalid"
+    )
+    case.sunder("shrink runs/latest --plugin simdb.py --budget 30s")
+    needed = "It needs defect=loses-tail: with the default, shrinking has lost the failure."
+    assert needed in (tmp_path / "runs/latest/why.txt").read_text()
+    explained = case.sunder("explain runs/latest --plugin simdb.py")
+    assert "experimenting" in explained.stderr and needed in explained.stdout
