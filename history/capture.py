@@ -39,7 +39,8 @@ class Event(msgspec.Struct, array_like=True, gc=False):
     """Something that a node, its disk or a client did."""
 
     at_ns: Time
-    kind: Literal[MessageKind, FileKind, WordedKind, "log"]
+    kind: Literal[MessageKind, FileKind, WordedKind, "log", "step"]
+    """Only the built-in store has steps (store/steps.py)."""
     node: str
     target: str = ""
     """The receiver of a message, or the path of a file."""

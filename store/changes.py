@@ -7,18 +7,16 @@ The page `/admin/changes` shows them. It tells an operator how long a replica wa
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Annotated, Literal
+from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
 from sunder.store import versions
+from sunder.store.steps import Cause, Changed, Source
 from sunder.store.versions import EMPTY, Record
 
 if TYPE_CHECKING:
     from sunder.store.node import Node
-
-Cause = Literal["write", "hint", "read", "anti-entropy", "transfer", "removal"]
-"""Only the reaper makes a "removal". A node that hands a key over to others drops it by a "transfer"."""
 
 BYTES_MAX = 2 << 20
 """The memory for all changes. The oldest ones are forgotten first."""
@@ -68,8 +66,11 @@ class Changes:
         self._bytes = 0
         self._since_ns = self._now_ns()
         """No later change has been forgotten."""
+        self.source: Source | None = None
+        """The message that the node is handling at this moment."""
 
-    def note(self, key: bytes, replaced: bytes, cause: Cause) -> None:
+    def note(self, key: bytes, replaced: bytes, record: bytes, cause: Cause) -> None:
+        self._node.runtime.note(Changed(key, record, cause, self.source))
         self._latest.append((self._now_ns(), key, replaced, cause))
         self._bytes += len(key) + len(replaced) + ENTRY_BYTES
         while self._bytes > BYTES_MAX:

@@ -27,6 +27,7 @@ from sunder.store.merkle import WHOLE, TokenRange
 from sunder.store.quorum import Gather
 from sunder.store.ring import token
 from sunder.store.runtime import Future, Runtime
+from sunder.store.steps import Source
 from sunder.store.timing import when
 
 if TYPE_CHECKING:
@@ -199,7 +200,7 @@ class Exchange:
         await self._send(src, messages.EntriesDone(id, wanted, items, len(rest), stamp))
 
     async def _handle_repair(self, src: str, message: messages.Repair) -> None:
-        refused = await self.join(message.items, message.era)
+        refused = await self.join(message.items, message.era, ("Repair", src))
         await self._send(src, messages.RepairDone(message.id, refused))
 
     # Methods for both sides of an exchange
@@ -220,7 +221,7 @@ class Exchange:
         if risen is not None:
             await risen
 
-    async def join(self, items: Sequence[tuple[bytes, bytes]], era: int) -> int:
+    async def join(self, items: Sequence[tuple[bytes, bytes]], era: int, source: Source) -> int:
         """Merges records, waits until they are durable and returns 0. If this node is already in a later era,
         refuses the records and returns that era."""
         refused = self.eras.overtook(era, items)
@@ -228,10 +229,12 @@ class Exchange:
             return refused
         durable: dict[Future, None] = {}
         cause = "anti-entropy" if self._node.ring.state.phase == "settled" else "transfer"
+        self.replica.changes.source = source
         for key, record in items:
             future = self.replica.join(key, record, cause)
             if future is not None:
                 durable[future] = None
+        self.replica.changes.source = None
         for future in durable:
             await future
         return 0

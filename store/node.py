@@ -124,12 +124,15 @@ class Node:
             self._dispatch_frame(src, frame)
         except BadMessage as problem:
             self.notices.message(src, str(problem))
+        finally:
+            self.replica.changes.source = None
 
     def _dispatch_frame(self, src: str, frame: bytes) -> None:  # noqa: PLR0912  one case for each message
         known = self.membership.known
         message = validation.decode(frame, known)
         if src not in known:
             raise BadMessage(f"{src!r} is not a member of the ring")
+        self.replica.changes.source = type(message).__name__, src
         if self.gossip.heard_from(src):
             self.hints.retry_now(src)
             self.anti_entropy.compare_now(src)

@@ -6,8 +6,8 @@ from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Any
 
 from sunder.store import messages
-from sunder.store.changes import Cause
 from sunder.store.messages import Ping, Pong
+from sunder.store.steps import Cause
 
 if TYPE_CHECKING:
     from sunder.store.node import Node

@@ -21,6 +21,7 @@ from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
 from sunder.store.messages import ReadDone, WriteDone
+from sunder.store.steps import Merged
 from sunder.store.timing import when
 
 if TYPE_CHECKING:
@@ -113,6 +114,7 @@ class Read:
         """Called when R nodes have answered. Merges their records, and repairs the nodes that are behind."""
         answers = self._answers
         result = self._result = self._known = self._c.merge_answers(self._key, answers.values())
+        self._c.runtime.note(Merged(self._key, result, answers, self._quorum.responders))
         behind = [node for node, record in answers.items() if record != result]
         repair = self._place.policy.read_repair
         if not behind or repair == "off":

@@ -164,7 +164,7 @@ class Reconciliation:
 
     async def _take(self, answer: messages.EntriesDone) -> dict[bytes, bytes]:
         """Stores the records that the peer sent, and returns them."""
-        if answer.left < 0 or await self._x.join(answer.items, answer.era):
+        if answer.left < 0 or await self._x.join(answer.items, answer.era, ("EntriesDone", self._peer)):
             raise Failed
         return dict(answer.items)
 

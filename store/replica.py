@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from sunder.store import versions
-from sunder.store.changes import Cause, Changes
+from sunder.store.changes import Changes
 from sunder.store.log import DROP, PUT
 from sunder.store.merkle import TokenRange
 from sunder.store.ring import token
 from sunder.store.runtime import Future
+from sunder.store.steps import Cause
 from sunder.store.versions import EMPTY, Record
 
 if TYPE_CHECKING:
@@ -95,14 +96,14 @@ class Replica:
         future = self._log.append(pack_payload(PUT, key, record), key)
         key_token = token(key)
         token_range = self.ranges[key_token * self._token_ranges >> 64]
-        self.changes.note(key, token_range.records.get(key, b""), cause)
+        self.changes.note(key, token_range.records.get(key, b""), record, cause)
         token_range.put(key, key_token, record)
         return future
 
     def drop(self, key: bytes, cause: Cause = "transfer") -> Future:
         """Removes a key. Returns a future that is set once the removal is durable."""
         future = self._log.append(pack_payload(DROP, key), key)
-        self.changes.note(key, self.load(key), cause)
+        self.changes.note(key, self.load(key), b"", cause)
         key_token = token(key)
         self.ranges[key_token * self._token_ranges >> 64].drop(key, key_token)
         return future

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 
 from sunder.store.invariants import Invariant
+from sunder.store.steps import Step
 
 
 class DiskError(Exception):
@@ -135,6 +136,10 @@ class Runtime(Protocol):
 
     def check_invariant(self, invariant: Invariant) -> None:
         """Reports an invariant that must hold at this moment. The simulator checks it. Real nodes ignore it."""
+        ...
+
+    def note(self, step: Step) -> None:
+        """Reports a step in the life of a key. The simulator keeps it for the report. Real nodes ignore it."""
         ...
 
     def halt(self, reason: str) -> None:

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from sunder.store.messages import WriteDone
 from sunder.store.runtime import Future
+from sunder.store.steps import Counted
 from sunder.store.timing import when
 
 if TYPE_CHECKING:
@@ -115,6 +116,11 @@ class Write:
             responders, primaries = self._count()
             if responders >= quorum.responders and primaries >= quorum.primaries:
                 self.future.set_result(None)
+                self._c.runtime.note(
+                    Counted(
+                        self._key, self._record, self._id, [*confirmed], quorum.responders, self._primaries
+                    )
+                )
         self._close_if_covered()
 
     def _count(self) -> tuple[int, int]:

@@ -74,7 +74,7 @@ def run(
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
     if decision.verdict is not Valid.INVALID and not keeps_evidence:
-        recorded = structs.replace(recorded, capture=b"")
+        recorded = structs.replace(recorded, capture=b"", changes=b"")
     seconds = perf_counter() - began
     result = build_result(decision, history, recorded=recorded, repeated=test.schedule, seconds=seconds)
     if recorded.mistake and result.verdict is not Valid.INVALID:

@@ -259,6 +259,7 @@ class Session:
             is_cut=self.journal.is_cut,
             trace=summary.trace,
             capture=summary.capture,
+            changes=self.inspector.pack_changes(),
             coverage=dict(summary.coverage),
             errors=tuple(errors),
             raised=next(map(identify_error, self.fatal), None),

@@ -49,6 +49,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """A hash of all events in the simulator."""
     capture: bytes = b""
     """The messages and disk events of a red run, if the world sees them."""
+    changes: bytes = b""
+    """How the records of the built-in store's real nodes have changed in a red run."""
     coverage: dict[str, bool] = {}
     """The coverage goals of the simulator, and whether this run reached each."""
     functions: dict[str, bool] | None = None

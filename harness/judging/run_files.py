@@ -15,6 +15,8 @@ FAULTS = "faults.yaml"
 
 CAPTURE = "capture.msgpack.gz"
 """The messages and disk events of a red run in simulated time (history/capture.py)."""
+CHANGES = "changes.msgpack.gz"
+"""How the records of the built-in store's real nodes have changed in a red run."""
 UNUSUAL = "unusual.json"
 """The log lines and errors that no green run of the campaign has."""
 NEEDS = "needs.json"

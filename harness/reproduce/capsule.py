@@ -22,6 +22,7 @@ PARTS = (
     run_files.REPORT,
     run_files.FAULTS,
     run_files.CAPTURE,
+    run_files.CHANGES,
     run_files.UNUSUAL,
     run_files.NEEDS,
     run_files.WHY,

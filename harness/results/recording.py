@@ -113,6 +113,8 @@ class Recording:
             more[run_files.HISTORY] = compress(recorded.journal)
         if recorded.capture:
             more[run_files.CAPTURE] = gzip.compress(recorded.capture, 1, mtime=0)
+        if recorded.changes:
+            more[run_files.CHANGES] = gzip.compress(recorded.changes, 1, mtime=0)
         for verdict in result.checks:
             more |= find_checker(verdict.checker).list_files(verdict)
         self.conclude(result, more)
@@ -313,6 +315,7 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
         needs.read(run.folder),
         run.environment,
         partial(next_steps.look_closer, run),
+        polls=capture.read(run.folder / run_files.CHANGES),
     )
 
 

@@ -15,6 +15,7 @@ from sunder.store.config import Config
 from sunder.store.invariants import Invariant
 from sunder.store.server.disk import RealDisk
 from sunder.store.server.peers import RealNetwork
+from sunder.store.steps import Step
 
 HALTED = 74
 """Exit status after a disk failure (EX_IOERR in sysexits.h)."""
@@ -70,6 +71,9 @@ class RealRuntime:
 
     def check_invariant(self, invariant: Invariant) -> None:
         pass  # a node cannot see what the others store
+
+    def note(self, step: Step) -> None:
+        pass  # `/admin/changes` shows the latest changes
 
     def halt(self, reason: str) -> None:
         self.log(f"ends itself: {reason}")

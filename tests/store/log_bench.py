@@ -66,6 +66,9 @@ class Life:
     def check_invariant(self, invariant: Any) -> None:
         pass
 
+    def note(self, step: Any) -> None:
+        pass
+
     def halt(self, reason: str) -> None:
         self.halted = reason
         self.die()

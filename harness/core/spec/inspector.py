@@ -120,3 +120,7 @@ class Inspector:
 
     async def after_final_reads(self) -> None:
         """Records what the reads have changed."""
+
+    def pack_changes(self) -> bytes:
+        """Returns how the records of real nodes have changed, for a red run's report. Only the built-in store has a format for this."""
+        return b""

@@ -207,6 +207,10 @@ class Diagnostics(Part):
     inspector: type[Inspector] = Inspector
     """The class that looks inside the nodes, if they can report their state."""
 
+    def decode(self, content: bytes) -> str | None:
+        """Returns one line for a message or a write to a file, which an explanation shows. With None, sunder guesses."""
+        return None
+
 
 class Releases(Part):
     """Which release of the database runs. Without an image, users can choose the first three values with `--option`."""

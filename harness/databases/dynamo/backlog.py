@@ -19,8 +19,9 @@ from sunder.harness.core.spec.inspector import Acknowledged, Backlog, Lag
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.databases.dynamo.probe import BUCKET, PROBE_TIMEOUT_NS, Probe
 from sunder.store import versions
-from sunder.store.changes import Cause, Query, Report, State
+from sunder.store.changes import Query, Report, State
 from sunder.store.ring import token
+from sunder.store.steps import Cause
 from sunder.store.versions import EMPTY, Record, Version
 
 CAUSES: dict[Cause | None, str] = {

@@ -29,7 +29,7 @@ from sunder.harness.core.spec.parts import (
     Timing,
     Tolerance,
 )
-from sunder.harness.databases.dynamo import rare_branches
+from sunder.harness.databases.dynamo import decoding, rare_branches
 from sunder.harness.databases.dynamo.client import DynamoClient
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
 from sunder.harness.databases.dynamo.invariants.watcher import StoreWatcher
@@ -79,6 +79,11 @@ class DynamoReplication(Replication):
     @property
     def copies_min(self) -> int:  # pyright: ignore[reportIncompatibleVariableOverride] # it depends on the test
         return self.database.settings.copies_min(self.database.test)
+
+
+class DynamoDiagnostics(Diagnostics):
+    def decode(self, content: bytes) -> str | None:
+        return decoding.decode(content)
 
 
 class DynamoReleases(Releases):
@@ -202,7 +207,7 @@ class Dynamo(Database, Simulated):
     port = HTTP_PORT
     deployment = Deployment(health_path="/ping", data_mb=512)
     timing = Timing(start_seconds=180.0, restart_seconds=20.0, last_read_seconds=10.0)
-    diagnostics = Diagnostics(inspector=DynamoInspector, metrics_path="/metrics", logs_only_bugs=True)
+    diagnostics = DynamoDiagnostics(inspector=DynamoInspector, metrics_path="/metrics", logs_only_bugs=True)
     tolerance = Tolerance(
         survives=DAMAGES,
         expected_exits=tuple(

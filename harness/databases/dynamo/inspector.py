@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from sunder.harness.common.options import struct_of
@@ -14,13 +15,19 @@ from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.databases.dynamo.backlog import DynamoBacklog, Rings
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import Probe
+from sunder.history import capture
 from sunder.history.op import PROBE, Op
 from sunder.history.recorder import Recorder
+from sunder.store.changes import Query
 
 AIM = "aim"
 """The caller that looks up which nodes to hit with a fault, and that times the convergence. Its requests are not in the history."""
 
 POLL_EVERY_NS = 250_000_000
+
+POLLS_BYTES_MAX = 32 << 20
+OVERLAP_NS = 100_000_000
+"""A node counts back from the arrival of a request for its changes, so each request asks for this much more."""
 
 REPAIR_NS = 500_000_000
 """How long to wait for the background repairs that the final reads trigger."""
@@ -40,6 +47,8 @@ class DynamoInspector(Inspector):
         self._following, self._rings = self._open_probes(AIM), Rings()
         self._ranges: dict[str, list[str]] = {}
         """The primary replicas of each token range, when the digests were last compared."""
+        self._polls = capture.Capture(POLLS_BYTES_MAX)
+        self._polled_ns: dict[str, int] = {}
 
     def _open_probes(self, caller: str) -> dict[str, Probe]:
         return {node: Probe(self._world.transport(node, client=caller), node) for node in self._world.nodes}
@@ -54,6 +63,22 @@ class DynamoInspector(Inspector):
             # Without faults, replicas rarely differ, so read the digest only every second time.
             if turn % 2 == 0 or self.recorder.phase != "safety" or self._test.families:
                 await self._ask(probe, "digest")
+            # The simulator captures each change itself. After a restart, a node lists all its records, also preloaded ones.
+            if not (self._test.world.deterministic or self._test.preload_mb):
+                await self._poll_changes(probe)
+
+    async def _poll_changes(self, probe: Probe) -> None:
+        """Keeps the node's latest changes undecoded, because only a red run needs them (report/why/life/polls.py)."""
+        asked_ns = self._world.now_ns()
+        age_ns = asked_ns - self._polled_ns.get(probe.node, 0) + OVERLAP_NS
+        with suppress(Refused, Silence):
+            report = await probe.encoded_changes(Query(age_ns, None, only_changes=True))
+            self._polled_ns[probe.node], now_ns = asked_ns, self._world.now_ns()
+            middle_ns = (asked_ns + now_ns) // 2
+            self._polls.add(capture.Event(middle_ns, "note", probe.node, "", report, now_ns, size=age_ns))
+
+    def pack_changes(self) -> bytes:
+        return capture.pack(self._polls.encode(), 0) if self._polls.events else b""
 
     async def find_replicas(self, keys: Sequence[str]) -> Mapping[str, Sequence[str]] | None:
         for probe in self._aiming.values():

@@ -57,7 +57,10 @@ class Probe:
 
     async def changes(self, query: Query) -> Report:
         """Returns the latest changes of the node's records."""
-        return _decode_report(await self._bytes("/admin/changes", msgspec.json.encode(query)))
+        return _decode_report(await self.encoded_changes(query))
+
+    async def encoded_changes(self, query: Query) -> bytes:
+        return await self._bytes("/admin/changes", msgspec.json.encode(query))
 
     async def exchanged(self) -> int:
         """Returns the number of keys that the node has sent for anti-entropy since it started."""

@@ -43,11 +43,13 @@ from sunder.harness.results.report.why import explanation
 from sunder.harness.results.report.why import section as why
 from sunder.harness.results.report.why.case import list_lines
 from sunder.harness.results.report.why.explanation import Evidence
+from sunder.harness.results.report.why.life import drawing
+from sunder.harness.results.report.why.life.following import follow_siblings
 from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
 
-STYLES = ("base.css", "page.css", "why.css")
+STYLES = ("base.css", "page.css", "why.css", "life.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
 MARKS_MAX = 2_000
 PLUGINS_MAX = 3
@@ -99,7 +101,7 @@ def render(
             *(("clue", text) for text in found.clues[:2]),
         ]
         advice = join(_list_facts(first), advice)
-        if lines.lines or lines.untimed or evidence.events:
+        if lines.lines or lines.untimed or evidence.events or found.life:
             near = sections.logs_before(list_lines(evidence.events, lines.lines), found.end_ns)
             explained = why.render(found, near, is_captured=bool(evidence.events))
     witness, measured = sections.witnesses(run, shown, advice if worst else Markup())
@@ -107,6 +109,7 @@ def render(
         "Witness": witness,
         "Why": explained,
         "Summary": join(_summary(result, run, environment, commands[1:]), measured),
+        "Siblings": _siblings(history) if result.verdict is Valid.VALID else Markup(),
         "Timeline": _timeline(run, [a for _, a in shown], lines),
         "Faults": sections.faults(
             run.faults,
@@ -286,6 +289,12 @@ def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> li
         summary = el("summary", "The harness failed. Show the traceback")
         notices.append(el("details", summary, el("pre", result.error, class_="block"), class_="notice error"))
     return notices
+
+
+def _siblings(history: History) -> Markup:
+    life = follow_siblings(history)
+    lead = "The reply with the most siblings, and the write that resolved them."
+    return titled_section("Siblings", lead, drawing.draw(life)) if life else Markup()
 
 
 def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) -> Markup:

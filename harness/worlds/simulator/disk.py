@@ -16,7 +16,7 @@ from heapq import heappush
 from sunder.harness.worlds.simulator.future import Future
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
-from sunder.history.capture import WRITE_BYTES_MAX, Event
+from sunder.history.capture import WRITE_BYTES_MAX, Event, FileKind
 from sunder.machine.draws import Draws, Latencies, moment, table_of
 from sunder.store.runtime import DiskError
 
@@ -24,6 +24,9 @@ SECTOR_BYTES = 512
 
 SYNC_NS = table_of(((0, 200_000), (700, 500_000), (990, 2_000_000), (1000, 8_000_000)))
 """The duration of a sync. It is usually less than 0.5 ms, but can be up to 8 ms, as on an SSD."""
+
+DIRECTORY = "."
+"""The name of the directory in a capture."""
 
 READ_BYTES = 4096
 """The size of an unreadable sector."""
@@ -273,21 +276,25 @@ class SimDisk:
         if file is None:
             file = platter.names[name] = _File()
             created = file
+            self._note("open", name, size=0)
 
             def create(names: dict[str, _File]) -> None:
                 names[name] = created
 
             platter.pending.append(create)
         if content:
-            file.write(len(file.cache), bytes(content))
+            offset = len(file.cache)
+            file.write(offset, bytes(content))
             if self._capture:
+                now_ns, kept = self._loop.now_ns, content[:WRITE_BYTES_MAX]
                 self._capture.add(
-                    Event(self._loop.now_ns, "write", platter.node, name, content[:WRITE_BYTES_MAX])
+                    Event(now_ns, "write", platter.node, name, kept, None, None, offset, len(content))
                 )
 
     def truncate(self, name: str, size: int) -> None:
         file = self._file(name)
         if size < len(file.cache):
+            self._note("truncate", name, offset=size, size=len(file.cache) - size)
             file.write(size, _TRUNCATE)
         elif size > len(file.cache):
             file.write(len(file.cache), bytes(size - len(file.cache)))
@@ -295,6 +302,7 @@ class SimDisk:
     def rename(self, old: str, new: str) -> None:
         file = self._file(old)
         platter = self._platter
+        self._note("rename", new, old, size=len(platter.names[new].cache) if new in platter.names else 0)
         del platter.names[old]
         platter.names[new] = file
 
@@ -307,6 +315,7 @@ class SimDisk:
 
     def unlink(self, name: str) -> None:
         file = self._file(name)
+        self._note("unlink", name, size=len(file.cache))
         del self._platter.names[name]
 
         def unlink(names: dict[str, _File]) -> None:
@@ -314,6 +323,12 @@ class SimDisk:
                 del names[name]
 
         self._platter.pending.append(unlink)
+
+    def _note(self, kind: FileKind, name: str, old: str = "", *, offset: int = 0, size: int) -> None:
+        """Adds an event to the capture. It destroys `size` bytes of the file."""
+        if self._capture:
+            now_ns, node = self._loop.now_ns, self._platter.node
+            self._capture.add(Event(now_ns, kind, node, name, old.encode(), now_ns, None, offset, size))
 
     def fsync(self, name: str) -> Future:
         file = self._file(name)
@@ -352,11 +367,15 @@ class SimDisk:
         done = Future(loop.ready, self._gate.failed)
         upto = platter.pending_applied + len(platter.pending)
         when_ns = loop.now_ns + platter.sync_ns(loop.now_ns)
-        loop.post_ns(when_ns, self._names_synced, upto, done, gate=self._gate)
+        event = Event(loop.now_ns, "sync", platter.node, DIRECTORY)
+        if self._capture:
+            self._capture.add(event)
+        loop.post_ns(when_ns, self._names_synced, upto, done, event, gate=self._gate)
         return done
 
-    def _names_synced(self, upto: int, done: Future) -> None:
+    def _names_synced(self, upto: int, done: Future, event: Event) -> None:
         platter = self._platter
+        event.done_ns = self._loop.now_ns
         covered = max(0, upto - platter.pending_applied)
         for change in platter.pending[:covered]:
             change(platter.durable_names)

@@ -14,8 +14,10 @@ from sunder.harness.worlds.simulator.future import Future, Tasks
 from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
+from sunder.history.capture import Event
 from sunder.machine.draws import Draws, Latencies, moment
 from sunder.machine.wallclock import TRUE
+from sunder.store import steps
 from sunder.store.api import format_traceback
 from sunder.store.invariants import Invariant
 from sunder.store.runtime import Runtime
@@ -165,6 +167,7 @@ class SimRuntime:
         """`check(node, invariant)` is called for each invariant of the node."""
         self.node = machine.name
         self._check = check
+        self._capture = trace.capture
         self.born = moment(loop.now_ns)
         """The start time of this process, rounded. No two processes of a node have the same one."""
         self.gate = Gate(partial(self._log_failure, "a callback"))
@@ -217,6 +220,10 @@ class SimRuntime:
     def check_invariant(self, invariant: Invariant) -> None:
         if not self.gate.shut:
             self._check(self.node, invariant)
+
+    def note(self, step: steps.Step) -> None:
+        if self._capture:
+            self._capture.add(Event(self._loop.now_ns, "step", self.node, "", steps.encode(step)))
 
     def halt(self, reason: str) -> None:
         if self.gate.shut:

@@ -6,6 +6,7 @@ decisive       one question for each kind of failure; its answer is the decisive
   answers      a wrong answer: the node that made it
   crashes      a crash or an alarm: its own process, and what a fault did to its files
   outages      no service: the silent node, and the errors that repeat
+  life         a key of the built-in store: its versions, what each replica held, and the step that went wrong
 case           what all these questions know, and the form of their answers
 needs          what experiments have shown (reproduce/experiments.py runs them)
 story          the events around the decisive one, in order of time

@@ -9,11 +9,15 @@ from itertools import chain, islice
 
 from sunder.checkers.health.operations import READS
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.core.logs.log_lines import Line
+from sunder.harness.core.spec.parts import Diagnostics
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why.life.picture import Life
 from sunder.harness.results.report.why.traffic import Traffic, shorten
 from sunder.harness.results.unusual import is_warning
 from sunder.harness.results.wording import items, plain
@@ -44,6 +48,8 @@ class Finding:
     """What the story adds to some events."""
     lacks: Sequence[str] = ()
     """Sentences that say why the page cannot say more."""
+    life: Life | None = None
+    """The versions and replicas of the key, for the built-in store."""
 
 
 class Case:
@@ -61,7 +67,9 @@ class Case:
             if each.family == "pause"
             for node in each.effects
         ]
-        self.traffic = Traffic(events, run.history.header.nodes, pauses)
+        self.traffic = Traffic(
+            events, run.history.header.nodes, pauses, _find_diagnostics(run.history.header.system).decode
+        )
         self.keys = sorted({plain(o.key) for o in self.witness if o.key is not None})
         self.values = sorted(
             {plain(o.invoke.value) for o in self.witness if isinstance(o.invoke.value, int | str)}
@@ -151,6 +159,14 @@ def list_lines(events: Sequence[Event], logged: Sequence[Line] = ()) -> list[Lin
     lines = [*islice(_read_lines(events), LINES_MAX)]
     chosen = logged if len(lines) in (0, LINES_MAX) else lines
     return [each for each in chosen if each.text and each.text != CONTROL_LINE]
+
+
+def _find_diagnostics(system: str) -> Diagnostics:
+    """A saved run may name a database whose file or driver is missing here."""
+    try:
+        return Diagnostics.of(DATABASES[system])
+    except (KeyError, UsageError):
+        return Diagnostics()
 
 
 def _read_lines(events: Sequence[Event]) -> Iterator[Line]:

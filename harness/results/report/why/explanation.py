@@ -21,6 +21,7 @@ from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import decisive
 from sunder.harness.results.report.why.case import Case, Finding
+from sunder.harness.results.report.why.life.picture import Life, write_life
 from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.results.report.why.story import Row, Story
 from sunder.harness.results.report.why.traffic import shorten
@@ -47,6 +48,8 @@ class Evidence:
     environment: Mapping[str, Any] = field(default_factory=dict[str, Any])
     list_steps: Callable[[str, int, Sequence[tuple[str, int]]], Sequence[Step]] = lambda node, at_ns, losses: ()
     """Returns the commands that look closer at a node and a time, and at the moments when disks have lost something."""
+    polls: Sequence[Event] = field(default=(), kw_only=True)
+    """The changes that real nodes of the built-in store have reported."""
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,7 +71,9 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """Why the page cannot say more."""
     needs: list[str]
     """What experiments have shown. Empty without any."""
+    life: Life | None
     story: list[Row]
+    """Empty if the lanes of the `life` show the decisive event."""
     unusual: Comparison
     commands: list[Step]
 
@@ -76,7 +81,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evidence) -> Explanation:
     """`lines` are those of the logs. A capture has them too, with exact times."""
     case = Case(run, anomaly, evidence.events, lines)
-    finding = decisive.find(case)
+    finding = decisive.find(case, evidence.polls)
     needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
     faults = needs.select(run.faults) if needs else _list_near_faults(case, finding)
     comparison = evidence.comparison or _compare_with_earlier(case)
@@ -93,10 +98,13 @@ def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evi
         clues=[*finding.clues],
         lacks=[*finding.lacks],
         needs=[each for each in needs.describe(case) if each not in finding.clues] if needs else [],
+        life=finding.life,
         story=[],
         unusual=comparison,
         commands=[*evidence.list_steps(finding.node, _find_begin_ns(case, finding), losses)],
     )
+    if finding.life and finding.life.rows and case.events:
+        return found
     story = Story(case, finding, faults, list_leaders(run, evidence))
     rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]))
     rows = story.list_rows({each.template for each in comparison.kinds}, rows_max)
@@ -110,6 +118,7 @@ def write_text(found: Explanation) -> Iterator[str]:
         "": found.witness,
         "Clues": [*found.clues, *found.lacks],
         "What it needs, by experiment": found.needs,
+        **({found.life.title: [*write_life(found.life)]} if found.life else {}),
         "In order of time": [_write_row(each, found) for each in found.story],
         found.unusual.title: [
             f"{each.count:,} x {join_items(each.nodes, 3)}: {cut(log_lines.flatten(each.example), TEXT_MAX)}"

@@ -9,6 +9,7 @@ from sunder.harness.results import unusual
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, heading, more, titled_section
 from sunder.harness.results.report.why.explanation import KINDS_MAX, Explanation
+from sunder.harness.results.report.why.life import drawing
 from sunder.harness.results.report.why.story import Row
 from sunder.harness.results.report.why.traffic import match_words
 from sunder.harness.results.unusual import CLIENTS, Comparison
@@ -38,9 +39,8 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         else None,
         *(el("p", format_message(each), class_="hint") for each in found.lacks),
         join(heading("What it needs", "(by experiment)"), needs) if is_captured else None,
-        heading("In order of time", ""),
-        el("p", format_message(CAPTURED if is_captured else UNCAPTURED), class_="hint"),
-        _draw(found),
+        drawing.draw(found.life) if found.life else None,
+        _tell(found, CAPTURED if is_captured else UNCAPTURED) if found.story else None,
         logs,
         list_unusual(found.unusual, KINDS_MAX) if found.unusual.kinds else None,
         heading("Look closer", "") if found.commands else None,
@@ -73,6 +73,10 @@ def _list_facts(facts: Sequence[str]) -> Markup:
     return (
         el("ul", *(el("li", format_message(each)) for each in facts), class_="facts") if facts else Markup()
     )
+
+
+def _tell(found: Explanation, legend: str) -> Markup:
+    return join(heading("In order of time", ""), el("p", format_message(legend), class_="hint"), _draw(found))
 
 
 def _draw(found: Explanation) -> Markup:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, cached_property
 from itertools import islice
 
@@ -32,15 +32,24 @@ Span = tuple[str, int, int]
 
 
 class Traffic:
-    """`events` are in order of time. During the `pauses`, input waits for its node."""
+    """`events` are in order of time. During the `pauses`, input waits for its node. `decode` is the database's own."""
 
-    def __init__(self, events: Sequence[Event], nodes: Sequence[str], pauses: Sequence[Span]) -> None:
+    def __init__(
+        self,
+        events: Sequence[Event],
+        nodes: Sequence[str],
+        pauses: Sequence[Span],
+        decode: Callable[[bytes], str | None],
+    ) -> None:
+        self._decode = decode
         self.events, self.nodes, self._pauses = events, nodes, pauses
         self.describe = cache(self._describe)
         self._list_completions = cache(self._find_completions)
 
     def _describe(self, at: int) -> str:
-        return payloads.describe(self.events[at].content)
+        event = self.events[at]
+        is_own = (event.is_message or event.kind == "write") and event.content
+        return (self._decode(event.content) if is_own else None) or payloads.describe(event.content)
 
     def between(self, start_ns: int, end_ns: int) -> range:
         def time(event: Event) -> int:

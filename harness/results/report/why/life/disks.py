@@ -1,0 +1,78 @@
+"""Follows a record through the files of a simulated node."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from sunder.harness.results.report.why.life.lanes import Lanes, Moment
+from sunder.harness.worlds.simulator.disk import DIRECTORY
+from sunder.history.capture import Event
+from sunder.history.history import NEVER
+from sunder.store import versions
+from sunder.store.replica import pack_payload
+from sunder.store.steps import Started
+from sunder.store.versions import Record
+
+
+class Saved(NamedTuple):
+    """The places of the first write with a record, and of the first successful sync after it."""
+
+    write: int | None = None
+    sync: int | None = None
+    synced_ns: int = NEVER
+
+
+def follow_saving(lanes: Lanes, moment: Moment) -> Saved:
+    """Returns how the process has saved the record that it got at this moment."""
+    events, write = lanes.events, None
+    starts = (e.place for e in lanes.moments if isinstance(e.step, Started) and e.node == moment.node)
+    end = next((each for each in starts if each > moment.place), len(events))
+    wanted = _pack(lanes, moment.record)
+    for at, event in _list_own(events, moment.node, range(moment.place, end)):
+        if write is None and event.kind == "write" and _may_contain(event, wanted):
+            write = at
+        elif write is not None and event.kind == "sync" and event.target == events[write].target:
+            return Saved(write) if event.done_ns is None else Saved(write, at, event.done_ns)
+    return Saved(write)
+
+
+def follow_files(lanes: Lanes, since: Moment, start: Moment, record: Record) -> tuple[set[str], int | None]:
+    """Returns the files that may have a record when a node starts, and the event that has destroyed its last copy."""
+    files, wanted, destroyed = dict[str, int](), _pack(lanes, record), None
+    for at, event in _list_own(lanes.events, start.node, range(since.place, start.place)):
+        had_any = bool(files)
+        if event.kind == "write" and _may_contain(event, wanted):
+            files.setdefault(event.target, event.offset + max(0, event.content.find(wanted)))
+        elif event.kind in ("unlink", "rename") or (
+            event.kind == "truncate" and event.offset <= files.get(event.target, -1)
+        ):
+            files.pop(event.target, None)
+            if (old := event.content.decode(errors="replace")) in files:
+                files[event.target] = files.pop(old)
+        destroyed = None if files else at if had_any else destroyed
+    return {*files}, destroyed
+
+
+def find_unsynced_name(
+    events: Sequence[Event], start: Moment, files: Collection[str], until_ns: int
+) -> int | None:
+    """Returns the creation of the only one of these files, if the node has not synced its directory by this time."""
+    for at, event in _list_own(events, start.node, range(start.place)[::-1]) if len(files) == 1 else ():
+        if event.kind == "open" and event.target in files:
+            return at
+        if event.kind == "sync" and event.target == DIRECTORY and (event.done_ns or NEVER) <= until_ns:
+            break
+    return None
+
+
+def _pack(lanes: Lanes, record: Record) -> bytes:
+    return pack_payload(b"", lanes.key, versions.encode(record))
+
+
+def _may_contain(write: Event, wanted: bytes) -> bool:
+    return wanted in write.content or write.size > len(write.content)
+
+
+def _list_own(events: Sequence[Event], node: str, places: range) -> Iterator[tuple[int, Event]]:
+    return ((at, events[at]) for at in places if events[at].node == node)

@@ -1,0 +1,193 @@
+"""Finds the step that has destroyed a copy: an overwrite, a removal, a dropped hint, or a restart."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import Any
+
+from sunder.harness.results.report.charts.fault_spans import FaultSpan
+from sunder.harness.results.report.why.life import disks
+from sunder.harness.results.report.why.life.lanes import (
+    Held,
+    Moment,
+    Trail,
+    list_values,
+)
+from sunder.harness.results.report.why.life.quorums import (
+    find_quorum,
+    has_moved,
+)
+from sunder.harness.results.report.why.life.repairs import Mistake
+from sunder.harness.results.report.why.life.subject import may_be_removed
+from sunder.harness.results.report.why.life.words import tell, tell_rest
+from sunder.harness.results.wording import plain, seconds
+from sunder.store.steps import Changed, HintDropped, HintStored, Started
+
+LOSSES_MAX = 50
+DESTRUCTIVE = ("wipe", "rollback", "rot", "damage")
+"""The faults that destroy durable data."""
+
+
+def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
+    name, old, losses = (
+        trail.subject.name,
+        trail.subject.old,
+        [*islice(filter(trail.is_loss, trail.moments), LOSSES_MAX)],
+    )
+    for each in losses:
+        if not isinstance(step := each.step, Changed):
+            continue
+        keepers = [node for node, held in sorted(each.after.items()) if _has_value(held, old)]
+        if each.record.versions:
+            said = f"{tell(trail, each)}. It had held {trail.write_record(each.was.record)}, and so it lost {name}."
+            yield Mistake([said], each.place, f"loses {trail.subject.value or 'the delete'}")
+        elif step.cause == "removal" and (values := list_values(each.was.record)):
+            said = f"{tell(trail, each)}. That record was no tombstone: it had {plain(values, 40)}."
+            yield Mistake([said], each.place, f"loses {plain(values, 40)}")
+        elif step.cause == "transfer" and each.node in trail.lanes.primaries and not has_moved(trail):
+            yield Mistake(
+                [f"{tell(trail, each)}, although it is a primary replica of the key."],
+                each.place,
+                f"loses {name}",
+            )
+        elif keepers and step.cause == "removal":
+            how = "in its record" if old in list_values(each.after[keepers[0]].record) else "in a hint"
+            said = f"{tell(trail, each)}. {keepers[0]} still had {old} {how}, which that record had replaced."
+            yield Mistake([said], each.place, f"{keepers[0]} still has {old}")
+    for each in losses:
+        if isinstance(each.step, Started):
+            yield from explain_recovery(trail, each, faults, despite_faults=False)
+    yield from _find_return(trail)
+    for each in losses:
+        if isinstance(each.step, HintDropped):
+            yield from _explain_dropped_hint(trail, each, each.step.target)
+        elif (
+            isinstance(each.step, Changed) and each.step.cause == "transfer" and _leaves_too_few(trail, each)
+        ):
+            said = f"{tell(trail, each)}, as it does when a key has moved. {tell_rest(trail, each)}"
+            said += f" In the end, the primary replicas were {', '.join(trail.lanes.primaries)}."
+            yield Mistake([said], each.place, "too few copies are left")
+
+
+def _find_return(trail: Trail) -> Iterator[Mistake]:
+    """Finds the moment at which a replaced value comes back, after all nodes had got rid of it."""
+    old, was_there = trail.subject.old, False
+    for each in trail.moments if old is not None else ():
+        if (
+            was_there
+            and _has_value(each.now, old)
+            and not any(_has_value(e, old) for e in each.before.values())
+        ):
+            said = f"{tell(trail, each)}. No node had had {old} any more, as a record or as a hint."
+            yield Mistake([said], each.place, f"{old} is back")
+        was_there = was_there or (trail.has(each.record) and old not in list_values(each.record))
+
+
+def _has_value(held: Held, value: Any) -> bool:
+    return any(value in list_values(each) for each in (held.record, *(hint for _, hint in held.hints)))
+
+
+def _explain_dropped_hint(trail: Trail, moment: Moment, target: str) -> Iterator[Mistake]:
+    primaries, last = trail.lanes.primaries, trail.moments[-1].after
+    for node in [target] if target in primaries or not primaries else primaries:
+        has_got = any(each.node == node and trail.has(each.now.record) for each in trail.moments)
+        is_hinted = any(trail.is_hinted(held, node) for held in (*moment.after.values(), *last.values()))
+        if not (has_got or is_hinted) and node in moment.after:
+            said = f"{tell(trail, moment)}, but {node} had not stored {trail.subject.name}, and did not get it later."
+            yield Mistake([said, tell_rest(trail, moment)], moment.place, f"{node} never gets it")
+
+
+def explain_recovery(
+    trail: Trail, start: Moment, faults: Sequence[FaultSpan], *, despite_faults: bool
+) -> Iterator[Mistake]:
+    """Says where a durable copy has gone that a node lacks after a restart."""
+    own = [
+        e
+        for e in trail.moments
+        if e.node == start.node and e.place < start.place and isinstance(e.step, Changed | HintStored)
+    ]
+    kept = (start.was.record, *(hint for _, hint in start.was.hints))
+    stored = next((e for e in own[::-1] if e.record in kept and trail.has(e.record)), None)
+    if stored is None or (not despite_faults and list_damages(faults, start, stored.at_ns)):
+        return
+    saved, events = disks.follow_saving(trail.lanes, stored), trail.lanes.events
+    said = f"{start.node} restarted at {seconds(start.at_ns)} without {trail.subject.name}"
+    if saved.write is None or saved.sync is None:
+        if despite_faults:
+            fate = (
+                "written it to a file"
+                if saved.write is None
+                else f"synced {events[saved.write].target} after writing it"
+            )
+            yield Mistake(
+                [f"{said}. It had stored it at {seconds(stored.at_ns)}, but had never {fate}."],
+                stored.place,
+                "never durable",
+                {start.place: ""},
+            )
+        return
+    said += f", which it had synced to {events[saved.write].target} at {seconds(saved.synced_ns)}"
+    files, destroyed = disks.follow_files(trail.lanes, stored, start, stored.record)
+    rows = {saved.sync: f"syncs {events[saved.write].target} with it", start.place: ""}
+    cuts = [
+        e
+        for e in faults
+        if e.family == "power"
+        and start.node in e.effects
+        and stored.at_ns <= (e.verified_ns or e.start_ns) <= start.at_ns
+    ]
+    created = (
+        disks.find_unsynced_name(events, start, files, cuts[0].verified_ns or cuts[0].start_ns)
+        if cuts
+        else None
+    )
+    if destroyed is None and created is not None:
+        said += f". It had created {events[created].target} at {seconds(events[created].at_ns)}"
+        said += ", but had not synced the directory when it lost power."
+        yield Mistake(
+            [said], created, "the name is never synced", rows | {created: f"creates {events[created].target}"}
+        )
+        return
+    if destroyed is None:
+        said += f". It had not deleted or replaced {' or '.join(sorted(files))}, to which it had written that record."
+        yield Mistake([said], start.place, "a durable copy is gone", rows)
+        return
+    event = events[destroyed]
+    old = event.content.decode(errors="replace")
+    did = {"rename": f"renames {old} over {event.target}", "unlink": f"deletes {event.target}"}.get(
+        event.kind, f"truncates {event.target}"
+    )
+    said += f". At {seconds(event.at_ns)}, it {did}, the last file with that record."
+    yield Mistake([said], destroyed, "the last file with it", rows | {destroyed: did})
+
+
+def list_damages(faults: Sequence[FaultSpan], start: Moment, since_ns: int) -> list[FaultSpan]:
+    own = (each for each in faults if each.fault in DESTRUCTIVE and start.node in each.effects)
+    return [
+        each
+        for each in own
+        if since_ns <= (each.healed_ns or each.verified_ns or each.start_ns)
+        and each.requested_ns <= start.at_ns
+    ]
+
+
+def _leaves_too_few(trail: Trail, moment: Moment) -> bool:
+    """Whether fewer than W nodes have the write from this moment until the end."""
+    write = trail.subject.write
+    w = (
+        max(1, find_quorum(trail, write, "w"))
+        if write and write.f == "put" and not may_be_removed(trail.graph, trail.subject.value)
+        else 0
+    )
+    later = (each for each in trail.moments if each.place >= moment.place)
+    return len(trail.list_copies(moment.before)) >= w > max(len(trail.list_copies(e.after)) for e in later)
+
+
+def find_last_loss(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
+    for each in [*filter(trail.is_loss, trail.moments)][::-1][:LOSSES_MAX]:
+        if isinstance(each.step, Started) and _leaves_too_few(trail, each):
+            damages = list_damages(faults, each, trail.birth.at_ns if trail.birth else 0)
+            after = f", after the fault `{damages[-1].label}`" if damages else ""
+            said = f"{each.node} restarted at {seconds(each.at_ns)} without {trail.subject.name}{after}. {tell_rest(trail, each)}"
+            yield Mistake([said], each.place, "too few copies are left")

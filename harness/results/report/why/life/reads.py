@@ -1,0 +1,110 @@
+"""Finds a read that has answered without a write whose copies existed, or before its repair was durable."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+
+from sunder.harness.results.report.why.life import disks
+from sunder.harness.results.report.why.life.lanes import (
+    Moment,
+    Trail,
+    decode,
+    list_values,
+)
+from sunder.harness.results.report.why.life.quorums import (
+    GAINS_MAX,
+    find_quorum,
+    has_moved,
+)
+from sunder.harness.results.report.why.life.repairs import Mistake
+from sunder.harness.results.report.why.life.words import name_copies, tell
+from sunder.harness.results.wording import plain, seconds
+from sunder.history.history import Operation
+from sunder.store.steps import Merged, Replied, Started
+
+
+def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
+    seen, earlier, name = trail.subject.seen, trail.subject.earlier, trail.subject.name
+    if seen is None or seen.f != "get":
+        return
+    if earlier and earlier.f == "get":
+        for reply in [
+            e for e in _list_steps_of(trail, earlier) if isinstance(e.step, Replied) and trail.has(e.record)
+        ][:1]:
+            durable = [
+                node for node in trail.list_copies(reply.after) if _is_durable(trail, node, reply.at_ns)
+            ]
+            if len(durable) < find_quorum(trail, earlier, "r"):
+                yield from describe_unrepaired(trail, reply)
+    own = [each for each in _list_steps_of(trail, seen) if not trail.has(each.record)]
+    shown = {*(seen.value or ())}
+    last = max(
+        own,
+        key=lambda e: ({*list_values(e.record)} == shown, isinstance(e.step, Merged), e.place),
+        default=None,
+    )
+    if last is None or not (copies := trail.list_copies(last.after)):
+        return
+    r, pr, said = find_quorum(trail, seen, "r"), find_quorum(trail, seen, "pr"), [f"{tell(trail, last)}."]
+    answers = last.step.answers if isinstance(last.step, Merged) else {}
+    if not answers:
+        merges = [
+            each
+            for each in _list_steps_of(trail, seen)
+            if isinstance(each.step, Merged) and each.place < last.place
+        ]
+        last = merges[-1] if merges else last
+        said = (
+            [f"{tell(trail, last)}. But the client got {plain([*shown], 40) or 'no value'}."]
+            if merges
+            else said
+        )
+    elif len(answers) < r:
+        said.append(f"The client was promised R={r}.")
+    elif len({*answers} & {*trail.lanes.primaries}) < pr and not has_moved(trail):
+        said.append(
+            f"The client was promised PR={pr}, and the primary replicas are {', '.join(trail.lanes.primaries)}."
+        )
+    elif not any(trail.has(decode(each)) for each in answers.values()) and (
+        seen.meta.get("final") or len(copies) < 2
+    ):
+        return  # the coordinator could not know better
+    said.append(f"At that time, {name} was on {name_copies(copies)}.")
+    yield Mistake([" ".join(said)], last.place, f"the answer lacks {name}")
+
+
+def _is_durable(trail: Trail, node: str, at_ns: int) -> bool:
+    gains = (e for e in trail.moments if e.node == node and e.at_ns <= at_ns and trail.is_gain(e))
+    return any(
+        isinstance(e.step, Started) or disks.follow_saving(trail.lanes, e).synced_ns <= at_ns
+        for e in islice(gains, GAINS_MAX)
+    )
+
+
+def _list_steps_of(trail: Trail, get: Operation) -> list[Moment]:
+    """Returns the steps of reads on the coordinator of a get, while it lasted."""
+    during = (e for e in trail.moments if e.node == get.node and get.invoke.time <= e.at_ns <= get.end_ns)
+    return [
+        e
+        for e in during
+        if isinstance(e.step, Merged) or (isinstance(e.step, Replied) and not e.step.is_write)
+    ]
+
+
+def describe_unrepaired(trail: Trail, reply: Moment) -> Iterator[Mistake]:
+    merges = [
+        e
+        for e in trail.moments
+        if isinstance(e.step, Merged)
+        and e.node == reply.node
+        and e.record == reply.record
+        and e.place < reply.place
+    ]
+    copies = trail.list_copies(reply.after)
+    durable = name_copies(
+        {node: copy for node, copy in copies.items() if _is_durable(trail, node, reply.at_ns)}
+    )
+    for merge in merges[-1:]:
+        said = f"{tell(trail, merge)}. It answered at {seconds(reply.at_ns)}, when {trail.subject.name} was durable on {durable}."
+        yield Mistake([said], merge.place, "too few nodes have the result", {reply.place: ""})

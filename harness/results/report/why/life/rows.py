@@ -1,0 +1,159 @@
+"""Chooses the moments in the life of a key that lie around its failure, and words them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from sunder.harness.results.report.charts.fault_spans import FaultSpan
+from sunder.harness.results.report.why.life.lanes import Held, Moment, Trail, list_values
+from sunder.harness.results.report.why.life.picture import Copy, Row
+from sunder.harness.results.report.why.life.repairs import Mistake
+from sunder.harness.results.report.why.life.subject import list_shown
+from sunder.harness.results.report.why.life.words import describe_step
+from sunder.harness.results.wording import join_items, plain
+from sunder.history.history import NEVER
+from sunder.store.steps import Changed, Counted, HintDropped, HintStored, Started
+
+ROWS_MAX, FAULTS_MAX, NEAR_MAX = 14, 3, 2
+
+
+@dataclass(frozen=True)
+class Rows:
+    """`is_exact` is false for the changes that real nodes remember."""
+
+    trail: Trail
+    faults: Sequence[FaultSpan]
+    is_exact: bool
+
+    def choose(self, mistake: Mistake) -> list[Row]:
+        moments = {each.place: each for each in self.trail.lanes.moments}
+        ranked = chain([] if mistake.event is None else [mistake.event], mistake.others, self._rank(mistake))
+        rows: list[Row] = []
+        for place in sorted([*dict.fromkeys(ranked)][:ROWS_MAX]):
+            row = (
+                self._word(moments[place])
+                if place in moments
+                else self._word_event(place, mistake.others.get(place, ""))
+            )
+            rows.append(replace(row, mark=mistake.mark, is_decisive=True) if place == mistake.event else row)
+        rows = sorted([*rows, *self._word_witness()], key=lambda each: each.at_ns)
+        if not any(each.kind != "witness" for each in rows):
+            return []
+        center_ns = next((each.at_ns for each in rows if each.is_decisive), rows[0].at_ns)
+        rows = sorted([*self._word_faults(rows, center_ns), *rows], key=lambda each: each.at_ns)
+        return [replace(each, disturbed=self._list_disturbed(each.at_ns)) for each in rows]
+
+    def _rank(self, mistake: Mistake) -> Iterator[int]:
+        """Yields the places of moments, the most telling first."""
+        trail, subject = self.trail, self.trail.subject
+        changes = [e for e in trail.moments if e.was != e.now]
+        turns = [each for each in changes if trail.is_gain(each) or trail.is_loss(each)]
+        center = mistake.event if mistake.event is not None else turns[0].place if turns else NEVER
+        yield from (each.place for each in turns[:1])
+        if mistake.event is not None:  # what that node had before
+            node = trail.lanes.events[center].node
+            yield from [
+                e.place
+                for e in changes
+                if e.place < center and e.node == node and isinstance(e.step, Changed)
+            ][-1:]
+        born = trail.birth and trail.birth.record
+        yield from islice(
+            (e.place for e in trail.moments if isinstance(e.step, Counted) and e.record == born), 1
+        )
+        late = (e for e in trail.lanes.moments if e.at_ns > subject.end_ns and e.node == subject.lacking)
+        yield from islice((each.place for each in late if trail.has(each.now.record)), 1)
+        yield from (each.place for each in sorted(turns, key=lambda each: abs(each.place - center)))
+        if subject.old in trail.lanes.births:
+            yield trail.lanes.births[subject.old][0].place
+        own = [each.place for each in changes if each.node == subject.lacking]
+        yield from own[-1:]
+        yield from [e.place for e in changes if e.place < center][::-1][: NEAR_MAX if turns else ROWS_MAX]
+
+    def _word(self, moment: Moment) -> Row:
+        trail, step = self.trail, moment.step
+        is_change = isinstance(step, Changed | Started)
+        text, mark = describe_step(trail, moment), ""
+        if isinstance(step, Changed) and not self.is_exact:
+            record = trail.write_record(moment.record)
+            text = {None: f"is found to hold {record}", "write": f"holds {record} after a write"}.get(
+                step.cause, text
+            )
+        if (
+            trail.has(moment.was.record)
+            and not trail.has(moment.now.record)
+            and trail.subject.value is not None
+        ):
+            mark = (
+                f"loses {plain(trail.subject.value, 20)}"
+                if trail.subject.value in list_values(moment.was.record) or moment.record.versions
+                else ""
+            )
+        values = sorted(list_values(moment.now.record), key=lambda each: each != trail.subject.value)
+        source = getattr(step, "source", None)
+        return Row(
+            at_ns=moment.at_ns,
+            node=moment.node,
+            sender=source[1] if source else "",
+            text=text,
+            mark=mark,
+            kind="change" if is_change else "hint" if isinstance(step, HintStored | HintDropped) else "step",
+            holds=tuple(values) if is_change else None,
+            before=self._list_copies(moment.before),
+            after=self._list_copies(moment.after),
+        )
+
+    def _word_event(self, place: int, text: str) -> Row:
+        event = self.trail.lanes.events[place]
+        earlier = (each.after for each in self.trail.lanes.moments[::-1] if each.place < place)
+        copies = self._list_copies(next(earlier, dict[str, Held]()))
+        return Row(at_ns=event.at_ns, node=event.node, text=text, before=copies, after=copies)
+
+    def _word_witness(self) -> Iterator[Row]:
+        subject = self.trail.subject
+        for op in filter(None, (subject.earlier, subject.seen)):
+            shown = [plain(each, 20) for each in list_shown(op, subject.graph.key) or ()]
+            values = join_items(shown, 4) or "no value"
+            text = (
+                f"shows {values} to sunder's probe" if op.f == "replica" else f"returns {values} to a {op.f}"
+            )
+            yield self._at(op.end_ns, Row(at_ns=op.end_ns, node=op.node or "", text=text, kind="witness"))
+        if subject.lacking and subject.seen is None:
+            text = f"still lacks {subject.name or 'a write'}"
+            yield self._at(
+                subject.end_ns, Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness")
+            )
+
+    def _word_faults(self, rows: Sequence[Row], center_ns: int) -> Iterator[Row]:
+        first_ns, last_ns = rows[0].at_ns, rows[-1].at_ns
+        nodes = {*self.trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
+        during = [each for each in self.faults if each.start_ns <= last_ns and _find_end_ns(each) >= first_ns]
+        during = [each for each in during if nodes & {*each.effects}]
+        during.sort(key=lambda each: max(0, each.start_ns - center_ns, center_ns - _find_end_ns(each)))
+        for each in during[:FAULTS_MAX]:
+            yield self._at(each.start_ns, Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault"))
+            if not each.instant and (end_ns := _find_end_ns(each)) <= last_ns:
+                yield self._at(end_ns, Row(at_ns=end_ns, text=f"end of {each.label}", kind="fault"))
+
+    def _at(self, at_ns: int, row: Row) -> Row:
+        copies = self._list_copies(self.trail.lanes.find_state(at_ns))
+        return replace(row, before=copies, after=copies)
+
+    def _list_copies(self, state: Mapping[str, Held]) -> dict[str, Copy]:
+        nodes = self.trail.lanes.history.header.nodes
+        return {**{node: "unknown" for node in nodes if node not in state}, **self.trail.list_copies(state)}
+
+    def _list_disturbed(self, at_ns: int) -> tuple[str, ...]:
+        active = (each for each in self.faults if each.start_ns <= at_ns < _find_end_ns(each))
+        nodes = {
+            node for each in active for node in each.effects if at_ns < (each.find_end_ns(node) or NEVER)
+        }
+        return tuple(sorted(nodes))
+
+
+def _find_end_ns(fault: FaultSpan) -> int:
+    return fault.healed_ns if fault.healed_ns is not None else fault.start_ns if fault.instant else NEVER

@@ -1,0 +1,126 @@
+"""The life of a key in the built-in store: the graph of its versions, the lanes of its replicas, and the decisive step."""
+
+import re
+
+import msgspec
+import pytest
+import sample_runs
+from replica_truth import check_bug
+
+from sunder.checkers.running import check_all
+from sunder.harness.judging.result import Result
+from sunder.harness.results.report.page import render
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why import explanation
+from sunder.harness.results.report.why.case import Case
+from sunder.harness.results.report.why.explanation import Evidence
+from sunder.history.capture import Event
+from sunder.history.history import History
+from sunder.history.op import Header
+from sunder.history.text import parse
+from sunder.store import frames, log, messages, versions
+from sunder.store.changes import Report, State
+from sunder.store.replica import pack_payload
+from sunder.store.versions import EMPTY, Record, Version
+
+MS = 1_000_000
+HEADER = Header(system="dynamo", nodes=("n1", "n2"), guarantees={"lost_writes": "causal"})
+
+
+def put(value: int, *context: int) -> str:
+    return f"0 invoke put {value} key=x context=[{','.join(map(str, context))}]\n0 ok put {value} key=x\n"
+
+
+def get(*values: int) -> str:
+    return f"1 invoke get key=x final=true\n1 ok get [{','.join(map(str, values))}] key=x\n"
+
+
+def record(actor: int, value: int) -> Record:
+    return Record(((actor, 1, 0),), (Version(actor, 1, 0, b'{"id":%d}' % value),))
+
+
+def judge(text: str) -> tuple[History, Result]:
+    history = History(
+        HEADER, [msgspec.structs.replace(e, time=MS * (at + 1)) for at, e in enumerate(parse(text).events)]
+    )
+    return history, sample_runs.results(*check_all(history, ["lost_writes"]))
+
+
+def tell(text: str, evidence: Evidence) -> list[str]:
+    history, result = judge(text)
+    found = explanation.explain(RunData(history, result.anomalies), result.anomalies[0], (), evidence)
+    return [" ".join(each.split()) for each in explanation.write_text(found)]
+
+
+def list_boxes(text: str) -> list[str]:
+    page = render(*judge(text), {}, title="run", command="")
+    return [*dict.fromkeys(re.findall(r'<g class="box-\w*"><title>(.*?)</title>', page))]
+
+
+def test_a_history_alone_shows_the_versions_around_a_lost_write() -> None:
+    text = put(1) + put(2, 1) + put(3, 1) + get(3)
+    assert "versions: put 1; put 2 replaces 1 (lost); put 3 replaces 1" in tell(text, Evidence())
+    assert "put 2 lost" in list_boxes(text)
+
+
+def test_a_key_with_a_thousand_writes_shows_only_a_few() -> None:
+    boxes = list_boxes("".join(put(n + 1, n) for n in range(1_000)) + put(2_000, 999) + get(1_000))
+    assert "put 2000 lost" in boxes and len(boxes) <= 8
+
+
+def test_a_green_report_shows_the_most_siblings_and_the_write_that_resolved_them() -> None:
+    seen = "1 invoke get key=x\n1 ok get [1,2] key=x\n"
+    assert list_boxes(put(1) + put(2) + seen + put(3, 1, 2) + get(3)) == [
+        "put 1 0.001 s, sibling",
+        "put 2 0.003 s, sibling",
+        "put 3 0.007 s, acknowledged",
+        "get returns 1, 2 0.006 s",
+    ]
+
+
+def test_overlapping_polls_of_real_nodes_give_each_change_once() -> None:
+    def poll(at_ms: int, *states: State) -> Event:
+        report = Report(4 * MS, 0, {"b/x": [*states]}, {})
+        return Event(at_ms * MS, "note", "n1", "", msgspec.json.encode(report), at_ms * MS, size=4 * MS)
+
+    polls = [
+        poll(4, State(4 * MS, None, EMPTY), State(3 * MS, "write", record(7, 1))),
+        poll(
+            5,
+            State(4 * MS, None, EMPTY),
+            State(4 * MS, "write", record(7, 1)),
+            State(0, "read", record(8, 2)),
+        ),
+    ]
+    told = tell(put(1) + put(2) + get(2), Evidence(polls=polls))
+    assert [each for each in told if " n1 holds" in each] == [
+        "0.001000 s n1 holds 1 {a:1} after a write",
+        "0.005000 s n1 holds 2 {b:1} by read repair <- loses 1",
+    ]
+
+
+def test_the_store_names_its_messages_and_records() -> None:
+    history, result = judge(put(1) + get())
+    encoded = versions.encode(record(7, 1))
+    events = [
+        Event(1, "tcp", "n1", "n2", messages.encode(messages.Write(5, b"b/x", encoded, "n3", 0))),
+        Event(2, "write", "n2", "log", frames.encode_frames([pack_payload(log.PUT, b"b/x", encoded)], 0, 0)),
+    ]
+    traffic = Case(RunData(history, result.anomalies), result.anomalies[0], events).traffic
+    assert traffic.describe(0) == 'Write id=5 key="b/x" record=(1 {007:1}) hint_for="n3"'
+    assert traffic.describe(1) == 'Record "b/x" (1 {007:1})'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "clue"),
+    [
+        ("hint-pop-first", "n1 deletes its hint for n3.* but n3 had not stored put 78"),
+        ("no-dots", "n5 holds .* the first record that has 1 beside 33"),
+        ("merkle-keys-only", "n3 sends RootsDone to n2: range 6 is not among those that differ"),
+        ("replica-acks-unsynced", "confirmed put .* before it was durable"),
+    ],
+)
+def test_the_decisive_step_is_found_and_the_lanes_agree_with_the_simulator(bug: str, clue: str) -> None:
+    told = check_bug(bug, seeds=1)
+    assert re.search(clue, told) and "true claims" in told and "false claim" not in told
