@@ -95,7 +95,8 @@ def render(
     advice = _next_step(commands[0], history.header, environment) if commands else Markup()
     explained = Markup()
     if worst and not run.malformed:
-        keep(found := explanation.explain(run, worst[1], lines.lines, evidence))
+        others = [anomaly for verdict, anomaly in shown[1:] if verdict.fails]
+        keep(found := explanation.explain(run, worst[1], lines.lines, evidence, others))
         first = [
             *(("needs", text) for text in found.needs[:1] if text.startswith("It needs")),
             *(("clue", text) for text in found.clues[:2]),

@@ -43,7 +43,8 @@ def find(case: Case) -> Finding:
         )
         clues.append(f"No message of another node reached it between the request and the answer{since}.")
         heard = [] if earlier is None else [earlier]
-    exchanged = traffic.add_questions(heard[::-1][:MESSAGES_MAX])
+    own = (at for at in reversed(heard) if len(heard) == 1 or not case.is_other_work(at))
+    exchanged = traffic.add_questions(islice(own, MESSAGES_MAX))
     return Finding(clues=clues, node=answer.node, at_ns=answer.at_ns, event=origin.answer, events=exchanged)
 
 

@@ -19,6 +19,7 @@ from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.life.picture import Life
 from sunder.harness.results.report.why.traffic import Traffic, shorten
+from sunder.harness.results.report.why.values import Pattern
 from sunder.harness.results.unusual import is_warning
 from sunder.harness.results.wording import items, plain
 from sunder.history.alarms import CONTROL_LINE
@@ -115,6 +116,23 @@ class Case:
         writes = self.run.history.by_key("put").get(key, ()) if isinstance(key, int | str) else ()
         values = (o.invoke.value for o in writes if since_ns <= o.invoke.time <= self.end_ns and o.possible)
         return [*islice((each for each in values if isinstance(each, int | str)), VALUES_MAX)]
+
+    def is_other_work(self, at: int) -> bool:
+        """Whether a message, or the request that it answers, is about one key that the witness does not have."""
+        question = self.traffic.find_question(at)
+        content = self.events[at if question is None else question].content
+        is_own = any(Pattern(each).has_key(content) for each in self.keys)
+        return not is_own and self.has_one_key(at if question is None else question)
+
+    def has_one_key(self, at: int) -> bool:
+        """Whether a message is about one key, as the request of a client is. A snapshot has many, and a vote has none."""
+        return any(each.count_similar_keys(self.events[at].content) == 1 for each in self._sample_keys)
+
+    @cached_property
+    def _sample_keys(self) -> list[Pattern]:
+        clients = self.run.clients
+        first = [clients.operation(0).key] if len(clients) else []
+        return [Pattern(each) for each in self.keys or first if each is not None]
 
     def _find_period(self) -> tuple[int, int]:
         """Returns the time from the end of the last round before the witness, until the witness ends.

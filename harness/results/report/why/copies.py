@@ -14,7 +14,7 @@ from itertools import chain, islice
 
 from sunder.harness.results.report.why import answers, crashes, payloads
 from sunder.harness.results.report.why.case import Case, Finding
-from sunder.harness.results.report.why.traffic import SEARCHED_MAX, name_file
+from sunder.harness.results.report.why.traffic import SAMPLE_MAX, SEARCHED_MAX, name_file
 from sunder.harness.results.report.why.values import Pattern
 from sunder.harness.results.wording import clock, count, integer, mapping
 from sunder.history.capture import Event
@@ -29,6 +29,8 @@ STAGES = {
     "": "no copy was seen on {}",
 }
 """How far a write has come on a node."""
+UNLINKED = " (deleted)"
+"""Linux adds this to the path of an open file that has lost its name."""
 ILLEGIBLE = (
     "sunder cannot follow the copies of this write, because it finds no values in the nodes' files. They may be "
     "compressed, encrypted, or written through memory. Turn that off, if the database can."
@@ -71,6 +73,7 @@ class Ledger:
     def __init__(self, case: Case, write: Operation, end_ns: int, *, decodes: bool) -> None:
         self._traffic, self._events, self._decodings = case.traffic, case.events, SEARCHED_MAX * decodes
         later = case.list_written_values(write.key, write.end_ns) if write.f == "put" else ()
+        self._exact = Pattern(write.key, [write.invoke.value])
         self._pattern = Pattern(write.key, [write.invoke.value, *later])
         self.holders = {node: Holder() for node in case.traffic.nodes}
         self.period = case.traffic.between(write.invoke.time, end_ns)
@@ -107,7 +110,7 @@ class Ledger:
 
     def _apply(self, holder: Holder, at: int, event: Event) -> None:
         if event.is_message:
-            if holder.received is None and event.done_ns is not None and self._locate(at):
+            if holder.received is None and event.done_ns is not None and self._locate(at, self._exact):
                 holder.received = at
             return
         live = [each for each in holder.copies if each.destroyed == NEVER]
@@ -133,13 +136,11 @@ class Ledger:
 
     def _overwrite(self, holder: Holder, own: list[Copy], at: int) -> None:
         event = self._events[at]
-        spans = {(event.offset + start, event.offset + end) for start, end in self._locate(at)}
+        spans = {(event.offset + start, event.offset + end) for start, end in self._locate(at, self._pattern)}
         hit = [each for each in own if each.start < event.offset + event.size and event.offset < each.end]
         _destroy([each for each in hit if (each.start, each.end) not in spans], at)
         spans -= {(each.start, each.end) for each in hit}
-        if event.target.endswith(
-            " (deleted)"
-        ):  # Linux names an open file like this when it has lost its name
+        if event.target.endswith(UNLINKED):
             return
         synced_ns = event.at_ns if event.kind == "loss" else NEVER
         if len(holder.copies) < COPIES_MAX:
@@ -164,15 +165,14 @@ class Ledger:
         if old in holder.unread:
             holder.unread[new] = holder.unread.pop(old)
 
-    def _locate(self, at: int) -> list[tuple[int, int]]:
+    def _locate(self, at: int, pattern: Pattern) -> list[tuple[int, int]]:
         content = self._events[at].content
-        if (found := self._pattern.locate(content)) or not (
-            self._decodings and payloads.may_have(content, self._pattern.key)
-        ):
+        may_decode = self._decodings and payloads.may_have(content, pattern.key)
+        if (found := pattern.locate(content)) or not may_decode:
             return found
         self._decodings -= 1
-        start = max(0, content.find(self._pattern.key))
-        return [(start, start + 1)] if self._traffic.has_value(at, self._pattern) else []
+        start = max(0, content.find(pattern.key))
+        return [(start, start + 1)] if self._traffic.has_value(at, pattern) else []
 
 
 def find(case: Case, answer: Finding) -> Finding:
@@ -198,10 +198,8 @@ def find(case: Case, answer: Finding) -> Finding:
 class _Copies:
     def __init__(self, case: Case, write: Operation, ledger: Ledger, required: int) -> None:
         self._case, self._events, self._ledger, self._required = case, case.events, ledger, required
-        self._write, self._acknowledgement = (
-            f"`{case.teller.request(write)}`",
-            answers.find_origin(case, write),
-        )
+        self._write = f"`{case.teller.request(write)}`"
+        self._acknowledgement = answers.find_origin(case, write)
         self._last = ledger.period.stop - 1 if ledger.period else 0
 
     def find_in_messages(self, answer: Finding) -> Finding:
@@ -276,12 +274,8 @@ class _Copies:
         """
         if self._acknowledgement is None:
             return None
-        ledger, events, traffic, at = (
-            self._ledger,
-            self._events,
-            self._case.traffic,
-            self._acknowledgement.answer,
-        )
+        ledger, events, traffic = self._ledger, self._events, self._case.traffic
+        at = self._acknowledgement.answer
         stages = {node: ledger.find_stage(node, at) for node in ledger.holders}
         if [*stages.values()].count("synced") >= self._required:
             return None
@@ -311,18 +305,36 @@ class _Copies:
         )
 
     def _describe_answer(self, answer: Finding) -> Finding:
-        """Adds where the copies were. A restart of the node between its copy and its answer is worth knowing."""
+        """Adds where the copies were, and which nodes have restarted since they got theirs."""
         if not self._ledger.period:
             return answer
         at = self._last if answer.event is None else answer.event
-        stages = f"By then, {self._ledger.describe_stages(at)}."
+        stages = f"At the time of the answer, {self._ledger.describe_stages(at)}."
         clues = [*answer.clues[:1], f"{self._write} had been acknowledged. {stages}", *answer.clues[1:]]
-        holder = self._ledger.holders.get(answer.node)
-        start = crashes.find_start(self._case, answer.node, at)
-        if holder and holder.copies and start is not None and holder.copies[0].written < start:
+        starts = {
+            node: start
+            for node, holder in self._ledger.holders.items()
+            if holder.copies and (start := crashes.find_start(self._case, node, at)) is not None
+            if holder.copies[0].written < start
+        }
+        shown = [*answer.events]
+        if answer.node in starts:
             restart = crashes.describe_start(self._case, answer.node, at)
-            return replace(answer, clues=[*clues, *restart.clues], events=[*answer.events, *restart.events])
-        return replace(answer, clues=clues)
+            clues, shown = [*clues, *restart.clues], [*shown, *restart.events]
+        if others := [node for node in starts if node != answer.node]:
+            clues.append(f"{', '.join(others)} had restarted since writing it.")
+        for node, start in starts.items():
+            shown += (start, *self._find_next_change(node, start))
+        return replace(answer, clues=clues, events=shown)
+
+    def _find_next_change(self, node: str, start: int) -> list[int]:
+        """Returns the first change of a file with a copy after a restart. It shows what the node has recovered."""
+        paths, events = {each.path for each in self._ledger.holders[node].copies}, self._events
+        own = (at for at in range(start, len(events))[:SAMPLE_MAX] if events[at].node == node)
+        changes = (
+            at for at in own if events[at].kind in ("write", "truncate") and events[at].target in paths
+        )
+        return [*islice(changes, 1)]
 
     def _add_copies(self, found: Finding) -> Finding:
         """Adds the life of each node's copy to the story."""

@@ -8,7 +8,7 @@ from itertools import islice
 
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.results.report.why.case import QUOTE_MAX, Case, Finding
-from sunder.harness.results.report.why.traffic import REACTION_NS, name_file
+from sunder.harness.results.report.why.traffic import REACTION_NS, SAMPLE_MAX, name_file
 from sunder.harness.results.wording import clock, count, cut, join_items
 from sunder.history.history import NEVER
 
@@ -41,7 +41,19 @@ def find(case: Case) -> Finding:
         restart = describe_start(case, node, at)
         found = replace(found, clues=[clue, *restart.clues], events=restart.events)
     heard = case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:]
-    return replace(found, events=[*found.events, *case.traffic.add_questions(heard)])
+    return replace(
+        found, events=[*found.events, *case.traffic.add_questions(heard), *list_stored(case, node, at)]
+    )
+
+
+def list_stored(case: Case, node: str, at: int) -> list[int]:
+    """Returns the last write to each of the files that a process has written last before an event."""
+    events, start = case.events, find_start(case, node, at) or 0
+    last: dict[str, int] = {}
+    for each in range(start, at)[::-1][:SAMPLE_MAX]:
+        if (events[each].node, events[each].kind) == (node, "write"):
+            last.setdefault(events[each].target, each)
+    return [*last.values()][:FILES_MAX]
 
 
 def _find_report(case: Case, logs: list[int], end: int | None) -> int | None:

@@ -15,29 +15,54 @@ misleads. Questions read the fields of the anomaly and of the capture, and never
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import islice
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.results.report.why import answers, copies, crashes, outages
 from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.life.following import follow_failure
 from sunder.history.capture import Event
 
 NO_EVENT = "No single event of this run is decisive."
+EARLIER = "Another anomaly of this run began earlier, and may be the cause:"
+OTHERS_MAX = 3
 
 
-def find(case: Case, polls: Sequence[Event] = ()) -> Finding:
-    """Returns what the run shows about the cause of its anomaly. `polls` has the changes of the built-in store's real nodes."""
-    found = _ask(case, polls)
-    is_decided = found.event is not None or found.is_hang or found.lacks
+def find(case: Case, polls: Sequence[Event] = (), others: Sequence[Anomaly] = ()) -> Finding:
+    """Returns what the run shows about the cause of its anomaly.
+
+    `polls` has the changes of the built-in store's real nodes. `others` are the other anomalies that make the run invalid.
+    """
+    anomaly = case.anomaly
+    if anomaly.kind in outages.KINDS:
+        found = outages.find(case)
+    elif anomaly.node and anomaly.at_ns is not None:
+        found = _add_earlier_failure(case, crashes.find(case), others)
+    else:
+        found = _follow_value(case, polls)
+    is_decided = found.event is not None or found.is_hang or found.clues or found.lacks
     return found if is_decided or not case.events else replace(found, lacks=[NO_EVENT])
 
 
-def _ask(case: Case, polls: Sequence[Event]) -> Finding:
-    anomaly = case.anomaly
-    if anomaly.kind in outages.KINDS:
-        return outages.find(case)
-    if anomaly.node and anomaly.at_ns is not None:
-        return crashes.find(case)
-    life, mistake = follow_failure(case.run, anomaly, case.events, polls)
+def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) -> Finding:
+    """Adds the decisive event of a wrong answer that precedes a crash. A node often crashes because it detects such harm."""
+    answered = (each for each in others if not each.node and each.kind not in outages.KINDS)
+    cases = (Case(case.run, each, case.events) for each in islice(answered, OTHERS_MAX))
+    findings = [_follow_value(each) for each in cases if each.wrong]
+    earlier = [each for each in findings if each.event is not None and each.at_ns < crash.at_ns]
+    if (first := min(earlier, key=lambda each: each.at_ns, default=None)) is None or first.event is None:
+        return crash
+    return replace(
+        crash,
+        clues=[*crash.clues, f"{EARLIER} {first.clues[0]}", *first.clues[1:]],
+        events=[*crash.events, first.event, *first.events],
+        remarks={**crash.remarks, **first.remarks, first.event: "decisive for the earlier anomaly"},
+    )
+
+
+def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
+    """The built-in store records each step in the life of a key. Of any other database, only the bytes are known."""
+    life, mistake = follow_failure(case.run, case.anomaly, case.events, polls)
     if mistake and mistake.event is not None:
         event, others = case.events[mistake.event], [*mistake.others]
         return Finding(

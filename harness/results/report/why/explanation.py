@@ -78,10 +78,12 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     commands: list[Step]
 
 
-def explain(run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evidence) -> Explanation:
-    """`lines` are those of the logs. A capture has them too, with exact times."""
+def explain(
+    run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evidence, others: Sequence[Anomaly] = ()
+) -> Explanation:
+    """`lines` are those of the logs. A capture has them too, with exact times. `others` also make the run invalid."""
     case = Case(run, anomaly, evidence.events, lines)
-    finding = decisive.find(case, evidence.polls)
+    finding = decisive.find(case, evidence.polls, others)
     needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
     faults = needs.select(run.faults) if needs else _list_near_faults(case, finding)
     comparison = evidence.comparison or _compare_with_earlier(case)
@@ -146,9 +148,8 @@ def _list_near_faults(case: Case, finding: Finding) -> list[FaultSpan]:
     shown = [case.events[at] for at in finding.events]
     times, losses_ns = [each.at_ns for each in shown], [each.at_ns for each in shown if each.kind == "loss"]
     times += (o.invoke.time for o in case.run.proof(case.anomaly) if o.process != NEMESIS)
-    if (
-        case.anomaly.node and finding.event is None and not finding.is_hang
-    ):  # it may be older than the probe that saw it
+    may_be_older = case.anomaly.node and finding.event is None and not finding.is_hang
+    if may_be_older:  # than the probe that saw it
         return case.list_faults(case.start_ns, case.end_ns, case.anomaly.node)
     end_ns = case.end_ns if finding.event is None else max([finding.at_ns, *losses_ns])
     return case.list_faults(min([end_ns, *times]), end_ns)

@@ -95,9 +95,8 @@ def _find_hang(case: Case, start_ns: int, end_ns: int) -> Finding | None:
         each for node in nodes if (each := _find_silence(case, node, start_ns, end_ns, to_clients=False))
     ]
     what = "sent nothing"
-    if (
-        not silent
-    ):  # a node also keeps its clients waiting if it waits for others, so this tells only if it is alone
+    if not silent:
+        # A node also keeps its clients waiting if it waits for others, so this tells only if it is alone.
         silent = [
             each for node in nodes if (each := _find_silence(case, node, start_ns, end_ns, to_clients=True))
         ]

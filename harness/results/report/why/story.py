@@ -17,7 +17,6 @@ from sunder.harness.results.report.why import payloads
 from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.crashes import find_start
 from sunder.harness.results.report.why.traffic import name_file, shorten
-from sunder.harness.results.report.why.values import Pattern
 from sunder.harness.results.unusual import CLIENTS, make_template
 from sunder.harness.results.wording import clock, count, duration, integer, mapping, plain
 from sunder.history.capture import Event
@@ -27,7 +26,8 @@ from sunder.history.op import NEMESIS, PROBE
 LATE_NS = 20_000_000
 """A message that takes longer stands where it arrives."""
 RECENT_NS = 1_000_000_000
-WITNESS_MAX, FAULTS_MAX, LEADERS_MAX, LINES_MAX, RARE_MAX, HELD_MAX = 6, 4, 3, 4, 2, 4
+STOPS = ("kill", "power")
+WITNESS_MAX, FAULTS_MAX, LEADERS_MAX, LINES_MAX, RARE_MAX, HELD_MAX = 6, 4, 3, 4, 3, 4
 TEXT_MAX, SECTOR_BYTES, EARLIER_EVENTS_MAX, EARLIER_PAGES_MAX = 400, 512, 2_000, 30
 
 Kind = Literal["leader", "fault", "heal", "late", "note", "disk", "log", "unusual", "message", "witness"]
@@ -60,6 +60,7 @@ class Story:
     def list_rows(self, unusual: Container[str], rows_max: int) -> list[Row]:
         """Returns the most telling events in order of time. `unusual` has the templates that only this run has."""
         case, finding = self._case, self._finding
+        rare = [*self._list_rare()]
         decisive = self._list_events([] if finding.event is None else [finding.event])
         ranked = chain(
             (replace(row, is_decisive=True) for row in decisive),
@@ -67,7 +68,9 @@ class Story:
             self._list_faults(),
             self._list_events(finding.events),
             self._list_leaders(),
-            self._list_events(self._list_background()),
+            self._list_events(self._list_held()),
+            self._list_events(rare),
+            self._list_events(self._list_restarts([*finding.events, *rare])),
             self._list_lines(unusual),
         )
         chosen: dict[tuple[int, str, str, str], Row] = {}
@@ -132,33 +135,47 @@ class Story:
         for each in [*islice(lasts, LINES_MAX)][::-1]:
             yield Row(each.at_ns, "log", each.node, log_lines.flatten(each.text))
 
-    def _list_background(self) -> Iterator[int]:
-        """Yields what other threads write while one is held at a failpoint, and the last rare messages, such as votes."""
-        traffic, events, finding = self._traffic, self._events, self._finding
+    def _list_held(self) -> Iterator[int]:
+        """Yields what other threads write while one is held at a failpoint."""
+        traffic, events = self._traffic, self._events
         for fault in reversed(self._faults):
+            end_ns = fault.healed_ns or self._case.end_ns
             for node in fault.effects:
-                for hold in traffic.list_notes(
-                    node, fault.requested_ns, fault.healed_ns or self._case.end_ns, "hold"
-                ):
+                for hold in traffic.list_notes(node, fault.requested_ns, end_ns, "hold"):
                     during = traffic.between(events[hold].at_ns, events[hold].done_ns or events[hold].at_ns)
                     writes = (at for at in during if (events[at].node, events[at].kind) == (node, "write"))
                     yield from (hold, *islice(writes, HELD_MAX))
+
+    def _list_rare(self) -> Iterator[int]:
+        """Yields the last rare requests of the decisive node and of those that it has heard, such as votes, with replies.
+
+        A request with one key is left out, because a node has only passed it on for a client.
+        """
+        case, traffic, events, finding = self._case, self._traffic, self._events, self._finding
         if finding.event is None:
             return
         shown = [events[at] for at in finding.events]
         nodes = {finding.node, *(each.node for each in shown if each.target == finding.node)}
-        since_ns = min([finding.at_ns - RECENT_NS, *(each.at_ns for each in shown)])
-        earlier = reversed(traffic.between(since_ns, finding.at_ns))
+        earlier = reversed(traffic.between(min(case.start_ns, finding.at_ns - RECENT_NS), finding.at_ns))
         own = (at for at in earlier if {events[at].node, events[at].target} & nodes)
-        keys = [Pattern(each) for each in self._case.keys]
         rare: dict[tuple[str, str, str], int] = {}
-        for at in islice(traffic.list_rare(own), LINES_MAX * RARE_MAX):
-            if not any(
-                each.has_any_key(events[at].content) for each in keys
-            ):  # that is the work of other clients
+        for at in traffic.list_rare(own):
+            if not case.has_one_key(at):
                 rare.setdefault((events[at].node, events[at].target, traffic.find_shape(at)), at)
         for at in [*rare.values()][:RARE_MAX]:
             yield from (each for each in (at, traffic.find_reply(at)) if each is not None)
+
+    def _list_restarts(self, shown: Sequence[int]) -> Iterator[int]:
+        """Yields the last restart of each node that lies between its events, unless a fault in the story shows it."""
+        if (end := self._finding.event) is None:
+            return
+        events = self._events
+        for node in self._traffic.nodes:
+            first = min((at for at in shown if node in (events[at].node, events[at].target)), default=end)
+            start = find_start(self._case, node, end)
+            is_shown = any(node in each.effects and each.family in STOPS for each in self._faults)
+            if start is not None and first < start and not is_shown:
+                yield start
 
     def _list_events(self, places: Iterable[int]) -> Iterator[Row]:
         for at in places:

@@ -222,19 +222,17 @@ class Traffic:
         first = re.match(r"[\[{](?:\d+:)?\d+", text)
         return first[0] if first else generalize(text[:100])[:20]
 
-    def list_rare(self, places: Iterable[int]) -> Iterator[int]:
-        """Yields those of some messages between nodes whose type is rare in the run, such as votes. No reply counts."""
-        messages = [at for at in range(len(self.events)) if self.is_between_nodes(at)]
-        shapes = Counter(map(self.find_shape, messages[:: 1 + len(messages) // SAMPLE_MAX]))
-        for at in islice(filter(self.is_between_nodes, places), SEARCHED_MAX):
-            is_rare = shapes[self.find_shape(at)] <= RARE_SHARE * max(shapes.values())
-            if (
-                is_rare
-                and self.describe(at)
-                and not self.is_reply(at)
-                and self.events[at].done_ns is not None
-            ):
-                yield at
+    def list_rare(self, places: Iterable[int]) -> list[int]:
+        """Returns those of some requests between nodes whose type is rare in the run, such as votes. The rarest come first."""
+        requests = [*filter(self._is_delivered_request, range(len(self.events)))]
+        shapes = Counter(map(self.find_shape, requests[:: 1 + len(requests) // SAMPLE_MAX]))
+        rare_max = RARE_SHARE * max(shapes.values(), default=0)
+        own = filter(self.describe, islice(filter(self._is_delivered_request, places), SEARCHED_MAX))
+        counts = {at: shapes[self.find_shape(at)] for at in own}
+        return sorted((at for at in counts if counts[at] <= rare_max), key=counts.__getitem__)
+
+    def _is_delivered_request(self, at: int) -> bool:
+        return self.is_between_nodes(at) and not self.is_reply(at) and self.events[at].done_ns is not None
 
 
 def name_file(path: str) -> str:

@@ -33,9 +33,9 @@ class Pattern:
     def has_key(self, content: bytes) -> bool:
         return next(self._find_keys(content), None) is not None
 
-    def has_any_key(self, content: bytes) -> bool:
-        """Whether the bytes have this key, or one that differs only in its numbers."""
-        return self._any_key.search(content) is not None
+    def count_similar_keys(self, content: bytes) -> int:
+        """Returns how many keys the bytes have that differ from this one only in their numbers, if at all."""
+        return len({*self._any_key.findall(content)})
 
     def locate(self, content: bytes) -> list[tuple[int, int]]:
         """Returns the start of each such key, and the end of its value."""

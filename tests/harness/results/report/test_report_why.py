@@ -225,7 +225,7 @@ def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool
 def test_a_safe_write_accuses_the_reader_which_has_asked_nobody() -> None:
     assert explain([*COPIED, send(59_000, "n1>n2", b"beat", 59_000.8), *GET]).clues == [
         ANSWER,
-        "`put 41 to k7` had been acknowledged. By then, n1, n3 had synced it; no copy was seen on n2.",
+        "`put 41 to k7` had been acknowledged. At the time of the answer, n1, n3 had synced it; no copy was seen on n2.",
         "No message of another node reached it between the request and the answer, nor in the 999 ms before.",
     ]
 
@@ -267,6 +267,32 @@ def test_a_late_reply_is_shown_where_it_arrives_and_other_traffic_is_left_out() 
     story = explain([*COPIED, *old, *beats, *GET]).story
     assert Row(60_000_800_000, "late", "n1", "you may", "n2", "arrives 30 s late") in story
     assert [row.text for row in story if row.kind == "message"] == ["copy k7 41", "may I read?", "none"]
+
+
+def test_a_later_value_is_not_the_receipt_of_this_one() -> None:
+    later = [
+        Op(2, "invoke", "put", "k7", 50, node="n2", time=30_000 * MS),
+        Op(2, "info", "put", "k7", 50, node="n2", time=30_001 * MS),
+    ]
+    history = History(HISTORY.header, [*HISTORY.events[:4], *later, *HISTORY.events[4:]])
+    events = [*COPIED, send(30_000, "client>n2", b"put k7 50", 30_001, 40_001), *GET]
+    found = explain(events, msgspec.structs.replace(LOST, witness=(0, 6)), history)
+    assert found.clues[1].endswith("no copy was seen on n2.")
+
+
+def test_a_holder_that_has_restarted_shows_what_it_wrote_next() -> None:
+    found = explain([*COPIED, act(2_000, "start", "n3"), write(2_001, "n3", "wal", b"entry 1", 200), *GET])
+    assert "n3 had restarted since writing it." in found.clues
+    assert "writes wal: entry 1" in [row.text for row in found.story]
+
+
+def test_an_old_vote_and_the_restart_after_it_are_in_the_story_but_not_the_work_of_other_clients() -> None:
+    beats = [send(ms, "n1>n2", b"beat", ms + 1) for ms in range(2_000, 59_000, 1_000)]
+    vote = [send(5_500, "n2>n3", b"vote for me", 5_501, 40_002), send(5_501, "n2<n3", b"yes", 5_502, 40_002)]
+    other = send(60_000.3, "n3>n2", b"fetch k8", 60_000.4, 40_003)
+    events = [*COPIED, *beats, *vote, act(6_500, "start", "n2", "", b"starts"), other, *GET]
+    texts = [row.text for row in explain([*events, send(60_000.3, "n1>n2", b"beat", 60_000.5)]).story]
+    assert {"vote for me", "yes", "starts"} <= {*texts} and "fetch k8" not in texts
 
 
 # No service
@@ -356,6 +382,16 @@ def test_a_crash_shows_its_last_input_without_blaming_it() -> None:
     found = explain(last, crash(50_200, "gap"))
     assert found.clues == ["n2 logged `gap` at 50.001000 s, and exited."]
     assert [row.text for row in found.story] == ["beat", "gap"]
+
+
+@pytest.mark.parametrize(("crash_ms", "is_later"), [(70_000, True), (50_000, False)])
+def test_a_crash_names_a_wrong_answer_that_came_before_it(crash_ms: int, is_later: bool) -> None:
+    events = sorted([*COPIED, *GET, act(crash_ms, "exit", "n2")], key=lambda each: each.at_ns)
+    run = RunData(HISTORY, [crashed := crash(crash_ms), LOST])
+    found = explanation.explain(run, crashed, (), Evidence(events), [LOST])
+    earlier = f"Another anomaly of this run began earlier, and may be the cause: {ANSWER}"
+    assert (earlier in found.clues) == is_later
+    assert found.at_ns == crash_ms * MS
 
 
 def test_a_failed_start_belongs_to_its_own_process_and_names_the_damage_of_the_file_that_it_read() -> None:
