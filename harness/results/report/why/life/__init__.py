@@ -11,6 +11,7 @@ mistakes     asks for the decisive event
   records    a record that contradicts the history
   quorums    a confirmation or an acknowledgement that came too early
   losses     a destroyed copy
+  restarts   a change that a restart has undone
   reads      an answer without the write
   repairs    the last attempts to repair a replica
 disks        follows a record through the files of a node

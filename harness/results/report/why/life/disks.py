@@ -10,9 +10,12 @@ from sunder.harness.worlds.simulator.disk import DIRECTORY
 from sunder.history.capture import Event
 from sunder.history.history import NEVER
 from sunder.store import versions
+from sunder.store.log import DROP, PUT
 from sunder.store.replica import pack_payload
-from sunder.store.steps import Started
-from sunder.store.versions import Record
+from sunder.store.steps import HintStored, Started
+
+SYNCS_MIN = 10
+"""Only a few syncs come before that of a new change: one that is under way, and those for a new file or a merge."""
 
 
 class Saved(NamedTuple):
@@ -28,7 +31,7 @@ def follow_saving(lanes: Lanes, moment: Moment) -> Saved:
     events, write = lanes.events, None
     starts = (e.place for e in lanes.moments if isinstance(e.step, Started) and e.node == moment.node)
     end = next((each for each in starts if each > moment.place), len(events))
-    wanted = _pack(lanes, moment.record)
+    wanted = _pack(lanes, moment)
     for at, event in _list_own(events, moment.node, range(moment.place, end)):
         if write is None and event.kind == "write" and _may_contain(event, wanted):
             write = at
@@ -37,9 +40,9 @@ def follow_saving(lanes: Lanes, moment: Moment) -> Saved:
     return Saved(write)
 
 
-def follow_files(lanes: Lanes, since: Moment, start: Moment, record: Record) -> tuple[set[str], int | None]:
-    """Returns the files that may have a record when a node starts, and the event that has destroyed its last copy."""
-    files, wanted, destroyed = dict[str, int](), _pack(lanes, record), None
+def follow_files(lanes: Lanes, since: Moment, start: Moment) -> tuple[set[str], int | None]:
+    """Returns the files that may have the change of a moment when a node starts, and the event that has destroyed its last copy."""
+    files, wanted, destroyed = dict[str, int](), _pack(lanes, since), None
     for at, event in _list_own(lanes.events, start.node, range(since.place, start.place)):
         had_any = bool(files)
         if event.kind == "write" and _may_contain(event, wanted):
@@ -66,8 +69,19 @@ def find_unsynced_name(
     return None
 
 
-def _pack(lanes: Lanes, record: Record) -> bytes:
-    return pack_payload(b"", lanes.key, versions.encode(record))
+def has_synced_later(lanes: Lanes, since: Moment, start: Moment) -> bool:
+    """Whether a node has completed so many syncs after a change that this change should be durable."""
+    own = [event for _, event in _list_own(lanes.events, start.node, range(since.place, start.place))]
+    syncs = (each for each in own if each.kind == "sync" and each.done_ns is not None)
+    return sum(1 for _ in syncs) >= SYNCS_MIN
+
+
+def _pack(lanes: Lanes, moment: Moment) -> bytes:
+    """Returns the bytes with which the log stores the change of a moment."""
+    record = versions.encode(moment.record)
+    if isinstance(moment.step, HintStored):
+        return pack_payload(b"", moment.step.target.encode(), lanes.key, record)
+    return pack_payload(PUT, lanes.key, record) if moment.record.versions else pack_payload(DROP, lanes.key)
 
 
 def _may_contain(write: Event, wanted: bytes) -> bool:

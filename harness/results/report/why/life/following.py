@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from sunder.checkers.registers.version_graph import Graph, version_graphs
+from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly, Undecidable
 from sunder.harness.databases.dynamo.backlog import PREFIX
 from sunder.harness.results.report.run_data import RunData
@@ -14,6 +14,7 @@ from sunder.harness.results.report.why.life import graph, mistakes
 from sunder.harness.results.report.why.life.lanes import Lanes, Trail, list_steps, list_values
 from sunder.harness.results.report.why.life.picture import Life
 from sunder.harness.results.report.why.life.polls import list_changes
+from sunder.harness.results.report.why.life.reads import list_durable_copies
 from sunder.harness.results.report.why.life.records import find_wrong_item
 from sunder.harness.results.report.why.life.repairs import Mistake
 from sunder.harness.results.report.why.life.rows import Rows
@@ -30,6 +31,7 @@ REMEMBERED = (
     "Real nodes report their changes twice a second. So the lanes lack hints, senders and the last changes before a crash, "
     "and their times may be off by some milliseconds."
 )
+EQUAL = "By then, the primary replicas had equal records for each key that this run had written: only their hashes differ."
 INCOMPLETE = "The capture lacks a part of this key's life, so no step of it counts as decisive."
 
 
@@ -50,7 +52,8 @@ def follow_failure(
     except (Undecidable, Malformed, TooLarge):
         trail = None
     if trail is None:
-        return None, claimed
+        is_equal = anomaly.kind == "digests-differ" and events and events[0].at_ns < 0
+        return None, Mistake([EQUAL]) if is_equal and _has_equal_records(events, proof) else claimed
     faults, lanes, subject = [each for each in run.faults if each.injected], trail.lanes, trail.subject
     is_whole = (
         bool(events) and events[0].at_ns < 0 and lanes.known_ns > subject.end_ns and bool(lanes.moments)
@@ -143,11 +146,15 @@ def _find_trail(
             lag.began_ns + lag.lower_ns - 1,
         )
     elif key is None and anomaly.kind in ("digests-differ", "slow"):
-        key = _find_differing_key(events, end_ns, graphs)
+        key = next((each for each in _list_differing_keys(events, end_ns) if each in graphs), None)
     if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
         return None
     lanes = Lanes(history, key, events or list_changes(polls, f"{PREFIX}{key}"))
     subject = find_subject(graphs[key], list_requests(history, proof), end_ns)
+    if subject.write and any(op.f == "invariant" for op in proof):  # it names all values of a record
+        puts = [op for op in proof[::-1] if op.f == "put"]
+        trails = (Trail(lanes, replace(subject, write=each)) for each in puts or [subject.write])
+        return min(trails, key=lambda each: len(list_durable_copies(each, end_ns)))
     if subject.write is None and (anomaly.key is None or any(op.f == "replica" for op in proof)):
         subject = _find_lacked_write(lanes, replace(subject, lacking=lacking), before_ns)
     return Trail(lanes, subject)
@@ -176,8 +183,13 @@ def _find_lacked_write(lanes: Lanes, subject: Subject, before_ns: int) -> Subjec
     return subject
 
 
-def _find_differing_key(events: Sequence[Event], end_ns: int, graphs: Mapping[Any, Graph]) -> str | None:
-    """Returns the key whose primary replicas have differed for the longest time."""
+def _has_equal_records(events: Sequence[Event], proof: Sequence[Operation]) -> bool:
+    has_steps = any(each.kind == "step" for each in events)
+    return has_steps and not _list_differing_keys(events, max(op.end_ns for op in proof))
+
+
+def _list_differing_keys(events: Sequence[Event], end_ns: int) -> list[str]:
+    """Returns the keys whose primary replicas differ, the one with the oldest last change first."""
     records: dict[bytes, dict[str, bytes]] = {}
     primaries: dict[bytes, Sequence[str]] = {}
     for _, event, step in list_steps(events):
@@ -199,8 +211,7 @@ def _find_differing_key(events: Sequence[Event], end_ns: int, graphs: Mapping[An
         for key, held in records.items()
         if len({held.get(node, b"") for node in primaries.get(key, held)}) > 1
     )
-    names = (key.decode(errors="replace").removeprefix(PREFIX) for key in differing)
-    return next((each for each in names if each in graphs), None)
+    return [key.decode(errors="replace").removeprefix(PREFIX) for key in differing]
 
 
 def _label(anomaly: Anomaly, subject: Subject) -> str:

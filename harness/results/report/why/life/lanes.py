@@ -232,7 +232,8 @@ class Trail:
         """Whether a node loses the write as a record, or loses its last hint with it for a target."""
         was, now = moment.was, moment.now
         if self.has(was.record) and not self.has(now.record):
-            return True
+            # A truncated clock cannot show that a delete has covered the value.
+            return not (now.record.truncated and may_be_removed(self.graph, self.subject.value))
         if not isinstance(moment.step, HintDropped | Started):
             return False
         targets = {target for target, _ in was.hints}

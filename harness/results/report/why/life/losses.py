@@ -7,7 +7,6 @@ from itertools import islice
 from typing import Any
 
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
-from sunder.harness.results.report.why.life import disks
 from sunder.harness.results.report.why.life.lanes import (
     Held,
     Moment,
@@ -19,28 +18,25 @@ from sunder.harness.results.report.why.life.quorums import (
     has_moved,
 )
 from sunder.harness.results.report.why.life.repairs import Mistake
+from sunder.harness.results.report.why.life.restarts import explain_restart, list_damages
 from sunder.harness.results.report.why.life.subject import may_be_removed
-from sunder.harness.results.report.why.life.words import tell, tell_rest
-from sunder.harness.results.wording import plain, seconds
-from sunder.store.steps import Changed, HintDropped, HintStored, Started
+from sunder.harness.results.report.why.life.words import tell, tell_inputs, tell_rest
+from sunder.harness.results.wording import clock, plain
+from sunder.store.steps import Changed, HintDropped, Started
 
 LOSSES_MAX = 50
-DESTRUCTIVE = ("wipe", "rollback", "rot", "damage")
-"""The faults that destroy durable data."""
 
 
 def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
-    name, old, losses = (
-        trail.subject.name,
-        trail.subject.old,
-        [*islice(filter(trail.is_loss, trail.moments), LOSSES_MAX)],
-    )
+    """Finds an overwrite, a removal or a restart that is wrong, whatever has happened later."""
+    name, old = trail.subject.name, trail.subject.old
+    losses = [*islice(filter(trail.is_loss, trail.moments), LOSSES_MAX)]
     for each in losses:
         if not isinstance(step := each.step, Changed):
             continue
         keepers = [node for node, held in sorted(each.after.items()) if _has_value(held, old)]
         if each.record.versions:
-            said = f"{tell(trail, each)}. It had held {trail.write_record(each.was.record)}, and so it lost {name}."
+            said = f"{tell(trail, each)}, and so it loses {name}. {tell_inputs(trail, each)}"
             yield Mistake([said], each.place, f"loses {trail.subject.value or 'the delete'}")
         elif step.cause == "removal" and (values := list_values(each.was.record)):
             said = f"{tell(trail, each)}. That record was no tombstone: it had {plain(values, 40)}."
@@ -57,9 +53,13 @@ def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
             yield Mistake([said], each.place, f"{keepers[0]} still has {old}")
     for each in losses:
         if isinstance(each.step, Started):
-            yield from explain_recovery(trail, each, faults, despite_faults=False)
-    yield from _find_return(trail)
-    for each in losses:
+            yield from explain_restart(trail, each, faults, is_owed=False)
+
+
+def find_needed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
+    """Finds a value that has returned, or a hint or a record that was given up although no other node took it over."""
+    yield from _find_return(trail, faults)
+    for each in islice(filter(trail.is_loss, trail.moments), LOSSES_MAX):
         if isinstance(each.step, HintDropped):
             yield from _explain_dropped_hint(trail, each, each.step.target)
         elif (
@@ -70,7 +70,7 @@ def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
             yield Mistake([said], each.place, "too few copies are left")
 
 
-def _find_return(trail: Trail) -> Iterator[Mistake]:
+def _find_return(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
     """Finds the moment at which a replaced value comes back, after all nodes had got rid of it."""
     old, was_there = trail.subject.old, False
     for each in trail.moments if old is not None else ():
@@ -79,8 +79,13 @@ def _find_return(trail: Trail) -> Iterator[Mistake]:
             and _has_value(each.now, old)
             and not any(_has_value(e, old) for e in each.before.values())
         ):
-            said = f"{tell(trail, each)}. No node had had {old} any more, as a record or as a hint."
-            yield Mistake([said], each.place, f"{old} is back")
+            if isinstance(each.step, Started):
+                yield from explain_restart(trail, each, faults, is_owed=False)
+            if not trail.list_copies(each.before):  # otherwise, a late message does no harm
+                said = (
+                    f"{tell(trail, each)}. No node had had {old} any more, nor anything that had replaced it."
+                )
+                yield Mistake([said], each.place, f"{old} is back")
         was_there = was_there or (trail.has(each.record) and old not in list_values(each.record))
 
 
@@ -96,80 +101,6 @@ def _explain_dropped_hint(trail: Trail, moment: Moment, target: str) -> Iterator
         if not (has_got or is_hinted) and node in moment.after:
             said = f"{tell(trail, moment)}, but {node} had not stored {trail.subject.name}, and did not get it later."
             yield Mistake([said, tell_rest(trail, moment)], moment.place, f"{node} never gets it")
-
-
-def explain_recovery(
-    trail: Trail, start: Moment, faults: Sequence[FaultSpan], *, despite_faults: bool
-) -> Iterator[Mistake]:
-    """Says where a durable copy has gone that a node lacks after a restart."""
-    own = [
-        e
-        for e in trail.moments
-        if e.node == start.node and e.place < start.place and isinstance(e.step, Changed | HintStored)
-    ]
-    kept = (start.was.record, *(hint for _, hint in start.was.hints))
-    stored = next((e for e in own[::-1] if e.record in kept and trail.has(e.record)), None)
-    if stored is None or (not despite_faults and list_damages(faults, start, stored.at_ns)):
-        return
-    saved, events = disks.follow_saving(trail.lanes, stored), trail.lanes.events
-    said = f"{start.node} restarted at {seconds(start.at_ns)} without {trail.subject.name}"
-    if saved.write is None or saved.sync is None:
-        if despite_faults:
-            fate = (
-                "written it to a file"
-                if saved.write is None
-                else f"synced {events[saved.write].target} after writing it"
-            )
-            yield Mistake(
-                [f"{said}. It had stored it at {seconds(stored.at_ns)}, but had never {fate}."],
-                stored.place,
-                "never durable",
-                {start.place: ""},
-            )
-        return
-    said += f", which it had synced to {events[saved.write].target} at {seconds(saved.synced_ns)}"
-    files, destroyed = disks.follow_files(trail.lanes, stored, start, stored.record)
-    rows = {saved.sync: f"syncs {events[saved.write].target} with it", start.place: ""}
-    cuts = [
-        e
-        for e in faults
-        if e.family == "power"
-        and start.node in e.effects
-        and stored.at_ns <= (e.verified_ns or e.start_ns) <= start.at_ns
-    ]
-    created = (
-        disks.find_unsynced_name(events, start, files, cuts[0].verified_ns or cuts[0].start_ns)
-        if cuts
-        else None
-    )
-    if destroyed is None and created is not None:
-        said += f". It had created {events[created].target} at {seconds(events[created].at_ns)}"
-        said += ", but had not synced the directory when it lost power."
-        yield Mistake(
-            [said], created, "the name is never synced", rows | {created: f"creates {events[created].target}"}
-        )
-        return
-    if destroyed is None:
-        said += f". It had not deleted or replaced {' or '.join(sorted(files))}, to which it had written that record."
-        yield Mistake([said], start.place, "a durable copy is gone", rows)
-        return
-    event = events[destroyed]
-    old = event.content.decode(errors="replace")
-    did = {"rename": f"renames {old} over {event.target}", "unlink": f"deletes {event.target}"}.get(
-        event.kind, f"truncates {event.target}"
-    )
-    said += f". At {seconds(event.at_ns)}, it {did}, the last file with that record."
-    yield Mistake([said], destroyed, "the last file with it", rows | {destroyed: did})
-
-
-def list_damages(faults: Sequence[FaultSpan], start: Moment, since_ns: int) -> list[FaultSpan]:
-    own = (each for each in faults if each.fault in DESTRUCTIVE and start.node in each.effects)
-    return [
-        each
-        for each in own
-        if since_ns <= (each.healed_ns or each.verified_ns or each.start_ns)
-        and each.requested_ns <= start.at_ns
-    ]
 
 
 def _leaves_too_few(trail: Trail, moment: Moment) -> bool:
@@ -189,5 +120,5 @@ def find_last_loss(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistak
         if isinstance(each.step, Started) and _leaves_too_few(trail, each):
             damages = list_damages(faults, each, trail.birth.at_ns if trail.birth else 0)
             after = f", after the fault `{damages[-1].label}`" if damages else ""
-            said = f"{each.node} restarted at {seconds(each.at_ns)} without {trail.subject.name}{after}. {tell_rest(trail, each)}"
+            said = f"{each.node} restarted at {clock(each.at_ns)} without {trail.subject.name}{after}. {tell_rest(trail, each)}"
             yield Mistake([said], each.place, "too few copies are left")

@@ -19,10 +19,9 @@ from sunder.harness.results.report.why.life.lanes import (
     Trail,
 )
 from sunder.harness.results.report.why.life.losses import (
-    explain_recovery,
     find_destroyed_copy,
     find_last_loss,
-    list_damages,
+    find_needed_copy,
 )
 from sunder.harness.results.report.why.life.quorums import (
     find_early_confirmation,
@@ -31,6 +30,7 @@ from sunder.harness.results.report.why.life.quorums import (
 from sunder.harness.results.report.why.life.reads import describe_unrepaired, find_wrong_answer
 from sunder.harness.results.report.why.life.records import list_wrong_records
 from sunder.harness.results.report.why.life.repairs import Mistake
+from sunder.harness.results.report.why.life.restarts import explain_restart, list_damages
 from sunder.harness.results.report.why.life.words import tell
 from sunder.store.steps import Counted, Started
 
@@ -48,6 +48,7 @@ def find_mistake(
         find_early_confirmation(trail),
         find_weak_acknowledgement(trail),
         find_destroyed_copy(trail, faults),
+        find_needed_copy(trail, faults),
         find_wrong_answer(trail),
         _find_failed_repair(trail, faults),
         find_last_loss(trail, faults),
@@ -61,16 +62,17 @@ def _explain_violation(trail: Trail, faults: Sequence[FaultSpan], kind: str, pla
     own = [each for each in trail.moments if each.place < place and each.node == node]
     if kind in ("unsafe-write", "lost-hint", "unrepaired-read"):
         yield from find_early_confirmation(trail)
+        yield from find_destroyed_copy(trail, faults)
     if kind == "unsafe-write":
         yield from find_weak_acknowledgement(trail)
-        for each in [e for e in own if isinstance(e.step, Counted) and own[-1].record == e.record][-1:]:
-            primaries = ", ".join(getattr(each.step, "primaries", ()))
-            said = f"{tell(trail, each)}. It took {primaries} for the primary replicas, and needed {getattr(each.step, 'needed', 0)}."
-            yield Mistake([said], each.place, "too few copies")
+        for each in own[::-1]:
+            if isinstance(step := each.step, Counted) and each.record == own[-1].record:
+                said = f"It took {', '.join(step.primaries)} for the replicas of the key, and needed {step.needed}."
+                yield Mistake([f"{tell(trail, each)}. {said}"], each.place, "too few copies")
     elif kind == "unrepaired-read" and own:
         yield from describe_unrepaired(trail, own[-1])
-    elif kind == "forgotten-data" and own and isinstance(own[-1].step, Started):
-        yield from explain_recovery(trail, own[-1], faults, despite_faults=True)
+    elif kind in ("forgotten-data", "undone-change") and own and isinstance(own[-1].step, Started):
+        yield from explain_restart(trail, own[-1], faults, is_owed=True)
 
 
 def _find_failed_repair(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:

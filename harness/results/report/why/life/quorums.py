@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterator
+from collections.abc import Iterator, Mapping
 from itertools import islice
 
 from sunder.harness.results.report.why.life import disks, repairs
 from sunder.harness.results.report.why.life.lanes import (
     Held,
     Trail,
+    decode,
 )
 from sunder.harness.results.report.why.life.repairs import Mistake
-from sunder.harness.results.wording import mapping, seconds
+from sunder.harness.results.wording import clock, mapping
 from sunder.history.history import NEVER, Operation
 from sunder.store import messages
 from sunder.store.steps import Changed, Counted, HintStored, Replied
 
 GAINS_MAX = 12
+REPLY_NS = 50_000_000
+"""An invariant is checked when a node replies, and the client gets the reply within this time."""
 
 
 def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
@@ -25,7 +28,7 @@ def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
     first = [*islice(gains, GAINS_MAX)]
     everything = range(first[0].place if first else 0, len(lanes.events) if first else 0)
     writes = {
-        (each.event.node, each.event.target, each.message.id): each.message.hint_for
+        (each.event.node, each.event.target, each.message.id): each.message
         for each in repairs.list_messages(lanes.events, everything, lanes.key)
         if isinstance(each.message, messages.Write) and repairs.carries(trail, each.message)
     }
@@ -44,14 +47,16 @@ def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
         else:
             file = lanes.events[saved.write].target
             fate = (
-                f"Its sync of {file} ended only at {seconds(saved.synced_ns)}"
+                f"Its sync of {file} ended only at {clock(saved.synced_ns)}"
                 if saved.sync
                 else f"This process never synced {file} after writing it"
             )
         for place, event, message in repairs.list_messages(lanes.events, places):
-            is_done = event.node == gain.node and isinstance(message, messages.WriteDone)
-            if is_done and writes.get((event.target, gain.node, getattr(message, "id", 0))) == target:
-                said = f"{gain.node} confirmed {what} to {event.target} at {seconds(event.at_ns)}, before it was durable. {fate}."
+            write = isinstance(message, messages.WriteDone) and writes.get(
+                (event.target, event.node, message.id)
+            )
+            if write and (event.node, write.hint_for) == (gain.node, target):
+                said = f"{gain.node} confirmed {what} to {event.target} at {clock(event.at_ns)}, before it was durable. {fate}."
                 yield Mistake([said], place, "not durable yet", {place: f"sends WriteDone to {event.target}"})
         for each in trail.moments:
             is_own = each.place in places and each.node == gain.node and each.record == gain.record
@@ -61,23 +66,24 @@ def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
                 and gain.node in each.step.confirmed
                 and gain is first[0]
             ):
-                said = f"{gain.node} counted its own copy of {name} at {seconds(each.at_ns)}, before it was durable. {fate}."
+                said = f"{gain.node} counted its own copy of {name} at {clock(each.at_ns)}, before it was durable. {fate}."
                 yield Mistake([said], each.place, "its own copy is not durable yet")
 
 
 def _find_false_confirmation(
-    trail: Trail, writes: Container[tuple[str, str, int]], places: range
+    trail: Trail, writes: Mapping[tuple[str, str, int], messages.Write], places: range
 ) -> Iterator[Mistake]:
     """Finds a node that has confirmed a `Write` without storing it. `writes` has its sender, receiver and id."""
     gained = {each.node: each.place for each in trail.lanes.moments[::-1] if trail.is_gain(each)}
     for place, event, message in (
         repairs.list_messages(trail.lanes.events, places) if trail.subject.value else ()
     ):
-        is_done = isinstance(message, messages.WriteDone) and (event.target, event.node, message.id) in writes
-        if is_done and place < gained.get(event.node, NEVER) and event.at_ns <= trail.subject.end_ns:
+        write = isinstance(message, messages.WriteDone) and writes.get((event.target, event.node, message.id))
+        if write and place < gained.get(event.node, NEVER) and event.at_ns <= trail.subject.end_ns:
             held = trail.lanes.find_state(event.at_ns).get(event.node, Held()).record
-            said = f"{event.node} confirmed a Write with {trail.subject.name} to {event.target} at {seconds(event.at_ns)}"
-            said += f", but did not store it. It still held {trail.write_record(held)}."
+            said = f"{event.node} confirmed a Write with {trail.subject.name} to {event.target} at {clock(event.at_ns)}"
+            said += f", but did not store it. It still held {trail.write_record(held)}"
+            said += f", and the message had {trail.write_record(decode(write.record))}."
             yield Mistake([said], place, "has not stored it", {place: f"sends WriteDone to {event.target}"})
 
 
@@ -86,7 +92,7 @@ def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
     if write and write.f == "delete":
         during = (e for e in trail.moments if e.at_ns >= write.invoke.time and trail.has(e.record))
         birth = next(during, None) if len(trail.graph.deletes) == 1 else None
-    if write is None or birth is None or write.type != "ok":
+    if write is None or birth is None or write.type != "ok" or write.end_ns > trail.subject.end_ns + REPLY_NS:
         return
     own = [
         e
@@ -96,7 +102,7 @@ def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
     counted = next((each for each in own if isinstance(each.step, Counted)), None)
     if counted is None or not isinstance(step := counted.step, Counted):
         last = next((e for e in own if isinstance(e.step, Replied) and e.step.is_write), birth)
-        said = f"The client of {name} got its acknowledgement at {seconds(write.end_ns)}"
+        said = f"The client of {name} got its acknowledgement at {clock(write.end_ns)}"
         said += f", although its coordinator {birth.node} had not counted a quorum."
         yield Mistake([said], last.place, "no quorum has confirmed it")
         return
@@ -105,8 +111,8 @@ def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
         find_quorum(trail, write, "pw"),
         sorted(step.confirmed),
     )
-    said = f"{birth.node} found a quorum for {name} at {seconds(counted.at_ns)}, with confirmations from {' and '.join(confirmed)}"
-    had = {each.node for each in trail.moments if each.place < counted.place and trail.is_gain(each)}
+    said = f"{birth.node} found a quorum for {name} at {clock(counted.at_ns)}, with confirmations from {', '.join(confirmed)}"
+    had = {each.node for each in trail.lanes.moments if each.place < counted.place and trail.is_gain(each)}
     if without := [node for node in confirmed if node not in had and node in counted.before]:
         yield Mistake(
             [f"{said}. But {without[0]} had not stored it."], counted.place, f"{without[0]} lacks it"

@@ -12,6 +12,7 @@ from sunder.harness.results.report.why.life.lanes import (
     decode,
     list_values,
 )
+from sunder.harness.results.report.why.life.picture import Copy
 from sunder.harness.results.report.why.life.quorums import (
     GAINS_MAX,
     find_quorum,
@@ -19,7 +20,7 @@ from sunder.harness.results.report.why.life.quorums import (
 )
 from sunder.harness.results.report.why.life.repairs import Mistake
 from sunder.harness.results.report.why.life.words import name_copies, tell
-from sunder.harness.results.wording import plain, seconds
+from sunder.harness.results.wording import clock, plain
 from sunder.history.history import Operation
 from sunder.store.steps import Merged, Replied, Started
 
@@ -32,10 +33,7 @@ def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
         for reply in [
             e for e in _list_steps_of(trail, earlier) if isinstance(e.step, Replied) and trail.has(e.record)
         ][:1]:
-            durable = [
-                node for node in trail.list_copies(reply.after) if _is_durable(trail, node, reply.at_ns)
-            ]
-            if len(durable) < find_quorum(trail, earlier, "r"):
+            if len(list_durable_copies(trail, reply.at_ns)) < find_quorum(trail, earlier, "r"):
                 yield from describe_unrepaired(trail, reply)
     own = [each for each in _list_steps_of(trail, seen) if not trail.has(each.record)]
     shown = {*(seen.value or ())}
@@ -74,6 +72,11 @@ def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
     yield Mistake([" ".join(said)], last.place, f"the answer lacks {name}")
 
 
+def list_durable_copies(trail: Trail, at_ns: int) -> dict[str, Copy]:
+    copies = trail.list_copies(trail.lanes.find_state(at_ns))
+    return {node: copy for node, copy in copies.items() if _is_durable(trail, node, at_ns)}
+
+
 def _is_durable(trail: Trail, node: str, at_ns: int) -> bool:
     gains = (e for e in trail.moments if e.node == node and e.at_ns <= at_ns and trail.is_gain(e))
     return any(
@@ -101,10 +104,12 @@ def describe_unrepaired(trail: Trail, reply: Moment) -> Iterator[Mistake]:
         and e.record == reply.record
         and e.place < reply.place
     ]
-    copies = trail.list_copies(reply.after)
-    durable = name_copies(
-        {node: copy for node, copy in copies.items() if _is_durable(trail, node, reply.at_ns)}
-    )
+    durable = list_durable_copies(trail, reply.at_ns)
     for merge in merges[-1:]:
-        said = f"{tell(trail, merge)}. It answered at {seconds(reply.at_ns)}, when {trail.subject.name} was durable on {durable}."
-        yield Mistake([said], merge.place, "too few nodes have the result", {reply.place: ""})
+        assert isinstance(merge.step, Merged), merge
+        said = f"{tell(trail, merge)}. It answered at {clock(reply.at_ns)}"
+        if len(durable) < merge.step.needed:
+            said += f", when {trail.subject.name} was durable on {name_copies(durable)}"
+        elif behind := [node for node, each in merge.step.answers.items() if decode(each) != merge.record]:
+            said += f". The reply of {' and '.join(behind)} had lacked a part of that result"
+        yield Mistake([f"{said}."], merge.place, "too few nodes have the result", {reply.place: ""})

@@ -19,8 +19,8 @@ from sunder.harness.results.report.why.life.lanes import (
 )
 from sunder.harness.results.report.why.life.repairs import Mistake
 from sunder.harness.results.report.why.life.subject import may_be_removed
-from sunder.harness.results.report.why.life.words import tell
-from sunder.harness.results.wording import items, mapping, plain, seconds
+from sunder.harness.results.report.why.life.words import tell, tell_inputs
+from sunder.harness.results.wording import clock, items, mapping, plain
 from sunder.history.history import Operation
 from sunder.store.steps import Changed, Merged, Replied, Started
 from sunder.store.versions import Version
@@ -51,7 +51,7 @@ def _find_reused_dot(trail: Trail) -> Iterator[Mistake]:
             if owner != name and followed & {owner, name}:
                 written = trail.lanes.write_dot(*dot)
                 said = f"{tell(trail, moment)}. It gave {name} the dot {written}"
-                said += f", which {first.node} had given to {owner} at {seconds(first.at_ns)}."
+                said += f", which {first.node} had given to {owner} at {clock(first.at_ns)}."
                 starts = [
                     e.place
                     for e in trail.moments
@@ -69,7 +69,7 @@ def _find_reused_dot(trail: Trail) -> Iterator[Mistake]:
             if name in followed and dots.setdefault(name, dot) != dot:
                 birth = trail.lanes.births[name][0]
                 said = f"{tell(trail, moment)}. So one request was carried out twice: "
-                said += f"{birth.node} had written {name} at {seconds(birth.at_ns)}."
+                said += f"{birth.node} had written {name} at {clock(birth.at_ns)}."
                 yield Mistake([said], moment.place, f"writes {name} again")
 
 
@@ -151,7 +151,7 @@ def _blame(trail: Trail, moment: Moment, reason: str, mark: str) -> Mistake:
     ):
         if sent.event.target == moment.node and moment.record in repairs.list_records(trail, sent.message):
             did = f"sends {type(sent.message).__name__} with {trail.write_record(moment.record)} to {moment.node}"
-            said = f"At {seconds(sent.event.at_ns)}, {sent.event.node} {did}. No node had held this record. {reason}"
+            said = f"At {clock(sent.event.at_ns)}, {sent.event.node} {did}. No node had held this record. {reason}"
             merges = [
                 e.place
                 for e in trail.moments
@@ -163,7 +163,9 @@ def _blame(trail: Trail, moment: Moment, reason: str, mark: str) -> Mistake:
                 "a wrong record",
                 {sent.place: did, **dict.fromkeys([moment.place, *merges[-1:]], "")},
             )
-    return Mistake([f"{tell(trail, moment)}. {reason}"], moment.place, mark)
+    return Mistake(
+        [f"{tell(trail, moment)}. {reason} {tell_inputs(trail, moment)}".rstrip()], moment.place, mark
+    )
 
 
 def _find_hidden_value(trail: Trail) -> Iterator[Mistake]:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.harness.results.report.why.life.lanes import Trail, decode
-from sunder.harness.results.wording import count, mapping, seconds
+from sunder.harness.results.wording import clock, count, mapping
 from sunder.history.capture import Event
 from sunder.store import messages
 from sunder.store.messages import Message
@@ -22,7 +22,10 @@ from sunder.store.versions import Record
 
 ANSWER_NS = 100_000_000
 """A node without a fault has handled a message within this time."""
+WRITE_NS = 3_000_000_000
+"""A coordinator has given up a write by this time."""
 SHOWN_MAX = 6
+SAME = "is not among those that differ"
 
 
 @dataclass(frozen=True)
@@ -81,9 +84,9 @@ def find_attempts(trail: Trail, lacking: str, healed_ns: int) -> Mistake | None:
         *_find_waiting_hint(trail, lacking, sent),
         *_find_exchange(trail, lacking, holders, sent),
         *_find_read(trail, lacking, begin.place),
-    ]
+    ] or [*_find_missing_hint(trail, lacking)]
     others = f", although {' and '.join(holders)} had it" if holders else ""
-    lag = f"{lacking} still lacked {name} at {seconds(end_ns)}{others}."
+    lag = f"{lacking} still lacked {name} at {clock(end_ns)}{others}."
     if not any(trail.is_hinted(held, lacking) for held in state.values()):
         lag += f" No node kept it as a hint for {lacking}."
     if not found:
@@ -106,7 +109,7 @@ def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: i
             )
             answers = (e for e in own if getattr(e.message, "id", None) == getattr(message, "id", 0))
             answer, kind = next(answers, None), type(message).__name__
-            said = f"{lacking} received {trail.subject.name} in {kind} from {event.node} at {seconds(arrived_ns)}, but did not store it."
+            said = f"{lacking} received {trail.subject.name} in {kind} from {event.node} at {clock(arrived_ns)}, but did not store it."
             rows = {place: f"sends {kind} with it to {lacking}"}
             if answer is not None:
                 rows[answer.place] = f"answers {event.node} with {type(answer.message).__name__}"
@@ -130,17 +133,43 @@ def _find_waiting_hint(trail: Trail, lacking: str, sent: Sequence[Sent]) -> Iter
             if carries(trail, each.message)
         ]
         what = "restarted with" if isinstance(since.step, Started) else "stored"
-        said = f"{node} {what} a hint with {trail.subject.name} for {lacking} at {seconds(since.at_ns)}"
+        said = f"{node} {what} a hint with {trail.subject.name} for {lacking} at {clock(since.at_ns)}"
         if not tries:
             yield Mistake([f"{said}, and has not sent it since."], since.place, "does not hand it off")
         else:
             last = tries[-1]
             fate = "arrived" if last.event.done_ns is not None else "did not arrive"
-            said += f", and has sent it {count(len(tries), 'time')}. The last Write, at {seconds(last.event.at_ns)}, {fate}."
+            said += f", and has sent it {count(len(tries), 'time')}. The last Write, at {clock(last.event.at_ns)}, {fate}."
             yield Mistake(
                 [said], last.place, "the last attempt", {last.place: f"sends Write with it to {lacking}"}
             )
         return
+
+
+def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
+    """Finds the last `Write` of a coordinator that has not reached a replica, and has had no hint stored for it."""
+    birth, lanes = trail.birth, trail.lanes
+    has_hints = mapping(lanes.history.header.config.get("options")).get("hinted_handoff", True)
+    if not (birth and has_hints) or any(trail.is_hinted(each.now, lacking) for each in trail.moments):
+        return
+    if any(e.node == lacking and trail.has(e.now.record) for e in trail.moments):
+        return
+    end = bisect_right(lanes.events, min(trail.subject.end_ns, birth.at_ns + WRITE_NS), key=_get_time)
+    rows: dict[int, str] = {}
+    for place, event, message in list_messages(lanes.events, range(birth.place, end), lanes.key):
+        if (
+            event.node == birth.node
+            and isinstance(message, messages.Write)
+            and list_records(trail, message) == [birth.record]
+        ):
+            purpose = f" as a hint for {message.hint_for}" if message.hint_for else ""
+            lost = " (it does not arrive)" if event.done_ns is None else ""
+            rows[place] = f"sends Write with it to {event.target}{purpose}{lost}"
+    if rows:
+        last = max(rows)
+        said = f"No node has ever stored {trail.subject.name} as a hint for {lacking}. The last attempt of its coordinator was at "
+        said += f"{clock(lanes.events[last].at_ns)}: {birth.node} {rows[last]}."
+        yield Mistake([said], last, f"{lacking} gets no hint", dict([*rows.items()][-SHOWN_MAX:]))
 
 
 def _find_exchange(
@@ -169,9 +198,11 @@ def _find_exchange(
         rows = {each.place: _describe(trail, each, number) for each in (last[:2] + last[2:][2 - SHOWN_MAX :])}
         end = last[-1]
         said = (
-            f"Anti-entropy between {pair} compared token range {number} {count(len(ended), 'time')} without repairing "
-            f"the key. One of the last exchanges ended at {seconds(end.event.at_ns)}: {end.event.node} {rows[end.place]}."
+            f"Anti-entropy between {pair} compared token range {number} in {count(len(ended), 'exchange')} without repairing "
+            f"the key. One of the last exchanges ended at {clock(end.event.at_ns)}: {end.event.node} {rows[end.place]}."
         )
+        if isinstance(done := end.message, messages.RootsDone) and _judge_range(done, number) == SAME:
+            said += " So it takes the two Merkle roots for equal, although the records differ."
         yield Mistake([said], end.place, "the exchange ends here", rows)
     elif not any(len(each) > 1 for each in exchanges):
         events = trail.lanes.events
@@ -191,7 +222,7 @@ def _find_exchange(
         for last in islice(own, 1):
             said = (
                 f"Anti-entropy between {pair} has not compared token range {number} since they differed. The last attempt "
-                f"was at {seconds(last.event.at_ns)}: {last.event.node} {_describe(trail, last, number)}."
+                f"was at {clock(last.event.at_ns)}: {last.event.node} {_describe(trail, last, number)}."
             )
             yield Mistake(
                 [said], last.place, "the last attempt", {last.place: _describe(trail, last, number)}
@@ -230,6 +261,12 @@ def _find_range(trail: Trail, key: bytes) -> int:
     return token(key) * trail.lanes.token_ranges >> 64
 
 
+def _judge_range(answer: messages.RootsDone, number: int) -> str:
+    if any(each[0] == number for each in answer.differing):
+        return "differs"
+    return "is busy" if number in answer.busy else SAME
+
+
 def _get_time(event: Event) -> int:
     return event.at_ns
 
@@ -239,15 +276,7 @@ def _describe(trail: Trail, sent: Sent, number: int) -> str:
     message, detail = sent.message, ""
     match message:
         case messages.RootsDone():
-            differs = any(each[0] == number for each in message.differing)
-            state = (
-                "differs"
-                if differs
-                else "is busy"
-                if number in message.busy
-                else "is not among those that differ"
-            )
-            detail = f"range {number} {state}"
+            detail = f"range {number} {_judge_range(message, number)}"
         case messages.Compare():
             detail = f"hashes at depth {message.depth + message.bits}"
         case messages.CompareDone():
@@ -288,6 +317,6 @@ def _find_read(trail: Trail, lacking: str, begin: int) -> Iterator[Mistake]:
             and lacking in step.answers
             and trail.has(moment.record)
         ):
-            said = f"{moment.node} saw in a read at {seconds(moment.at_ns)} that {lacking} lacked it, but no repair took effect."
+            said = f"{moment.node} saw in a read at {clock(moment.at_ns)} that {lacking} lacked it, but no repair took effect."
             yield Mistake([said], moment.place, f"{lacking} stays behind", {moment.place: ""})
             return

@@ -83,16 +83,10 @@ class Rows:
             text = {None: f"is found to hold {record}", "write": f"holds {record} after a write"}.get(
                 step.cause, text
             )
-        if (
-            trail.has(moment.was.record)
-            and not trail.has(moment.now.record)
-            and trail.subject.value is not None
-        ):
-            mark = (
-                f"loses {plain(trail.subject.value, 20)}"
-                if trail.subject.value in list_values(moment.was.record) or moment.record.versions
-                else ""
-            )
+        value, was = trail.subject.value, moment.was.record
+        if trail.is_loss(moment) and trail.has(was) and not trail.has(moment.now.record):
+            is_reaped = not moment.record.versions and value not in list_values(was)
+            mark = "" if value is None or is_reaped else f"loses {plain(value, 20)}"
         values = sorted(list_values(moment.now.record), key=lambda each: each != trail.subject.value)
         source = getattr(step, "source", None)
         return Row(

@@ -82,7 +82,7 @@ def find_subject(graph: Graph, witness: Sequence[Operation], end_ns: int) -> Sub
     found = chain(_find_false_siblings(graph, views), _find_missing(graph, writes, reads, views))
     if subject := next(found, None):
         return subject
-    write = writes[-1] if writes and not (reads and writes[-1].possible) else None
+    write = max(writes, key=lambda op: op.index) if writes and not (reads and writes[-1].possible) else None
     old = next(iter(graph.covers(write)), None) if write and write.f == "delete" else None
     is_known = write and (write.f == "put" or old is not None)
     seen = reads[0][0] if reads else None

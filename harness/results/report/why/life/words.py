@@ -11,7 +11,9 @@ from sunder.harness.results.report.why.life.lanes import (
     decode,
     describe_cause,
 )
-from sunder.harness.results.wording import plain, seconds
+from sunder.harness.results.report.why.life.repairs import list_messages, list_records
+from sunder.harness.results.wording import clock, plain
+from sunder.history.history import NEVER
 from sunder.store.steps import Changed, Counted, HintDropped, HintStored, Merged, Started
 
 
@@ -45,7 +47,7 @@ def describe_step(trail: Trail, moment: Moment) -> str:
 
 
 def tell(trail: Trail, moment: Moment) -> str:
-    return f"At {seconds(moment.at_ns)}, {moment.node} {describe_step(trail, moment)}"
+    return f"At {clock(moment.at_ns)}, {moment.node} {describe_step(trail, moment)}"
 
 
 def tell_rest(trail: Trail, moment: Moment) -> str:
@@ -57,3 +59,28 @@ def name_copies(copies: dict[str, Any]) -> str:
         ", ".join(node if copy == "record" else f"{node} (as a hint)" for node, copy in copies.items())
         or "no node"
     )
+
+
+def tell_inputs(trail: Trail, moment: Moment) -> str:
+    """Says from what a node has made a new record."""
+    step, lanes = moment.step, trail.lanes
+    if not isinstance(step, Changed):
+        return ""
+    said = f"It had held {trail.write_record(moment.was.record)}"
+    sent = list_messages(lanes.events, range(moment.place)[::-1], lanes.key) if step.source else ()
+    arrived = (
+        e for e in sent if e.event.target == moment.node and (e.event.done_ns or NEVER) <= moment.at_ns
+    )
+    own = (each for each in arrived if (type(each.message).__name__, each.event.node) == step.source)
+    first, *more = [*islice(own, 2)] or [None]
+    # If two such messages were waiting, either may be the cause.
+    if (
+        first
+        and first.event.done_ns == moment.at_ns
+        and all(each and each.event.done_ns != moment.at_ns for each in more)
+    ):
+        said += "".join(
+            f", and the message had {trail.write_record(each)}"
+            for each in list_records(trail, first.message)[:1]
+        )
+    return f"{said}."
