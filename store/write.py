@@ -118,7 +118,12 @@ class Write:
                 self.future.set_result(None)
                 self._c.runtime.note(
                     Counted(
-                        self._key, self._record, self._id, [*confirmed], quorum.responders, self._primaries
+                        self._key,
+                        self._record,
+                        self._id,
+                        sorted(confirmed),
+                        quorum.responders,
+                        self._primaries,
                     )
                 )
         self._close_if_covered()
