@@ -105,7 +105,7 @@ def _find_hang(case: Case, start_ns: int, end_ns: int) -> Finding | None:
         return None
     node, last, unanswered = min(silent, key=lambda each: each.last or 0)
     at_ns = case.traffic.read_arrival_ns(unanswered[-1])
-    since = f"after {clock(events[last].at_ns)}" if last is not None else "since its start"
+    since = f"after {clock(events[last].at_ns)}" if last is not None else "since it was started or resumed"
     clues = [
         f"{node} {what} {since}, although {count(len(unanswered), 'message')} reached it until {clock(at_ns)}."
     ]
@@ -124,9 +124,8 @@ def _find_silence(case: Case, node: str, start_ns: int, end_ns: int, *, to_clien
     traffic, events = case.traffic, case.events
     if to_clients and case.list_faults(start_ns, end_ns, node):
         return None
-    stops = [
-        each for each in case.list_faults(start_ns, end_ns, node) if each.family in ("kill", "power", "pause")
-    ]
+    faults = (each for each in case.list_faults(start_ns, end_ns, node) if each.fault != "error-at-failpoint")
+    stops = [each for each in faults if each.family in ("kill", "power", "pause")]
     free_ns = max((each.find_end_ns(node) or NEVER for each in stops), default=-NEVER)
     last, unanswered = None, list[int]()
     for at in reversed(traffic.between(free_ns, end_ns)):
