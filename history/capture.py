@@ -4,7 +4,10 @@ Only a world with simulated time has one. Such a world handles these bytes anywa
 Usually, only a red run saves them.
 """
 
+import zlib
 from collections import deque
+from collections.abc import Callable, Reversible, Sequence
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -19,6 +22,7 @@ EVENT_BYTES = 150
 """The memory that an event needs beside its content."""
 WRITE_BYTES_MAX = 256 << 10
 """Only this much of each write to a file is kept."""
+RECENT_EVENTS = 100
 _LONG_ARRAY = 0xDD
 """In MessagePack, the length of an array follows this byte."""
 
@@ -64,8 +68,12 @@ class Capture:
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
         self.events = deque[Event]()
         self._room = bytes_max
+        self.watch: Callable[[Event], None] | None = None
+        """Gets each new event, inside the code that adds it."""
 
     def add(self, event: Event) -> Event:
+        if self.watch:
+            self.watch(event)
         self.events.append(event)
         self._room -= EVENT_BYTES + len(event.content)
         while self._room < 0:
@@ -77,6 +85,44 @@ class Capture:
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode([*self.events])
+
+
+class Awaited(msgspec.Struct):
+    """An event of a saved run, for which a replay waits. Several events of one instant may be equal, so it counts them."""
+
+    event: Event
+    earlier: int
+    """How many events of its instant come before it in the same stream. Negative once it has happened."""
+    offset: int = 0
+    """If several writes make the event, the replay waits for the one with this byte of its content."""
+
+    @classmethod
+    def at(cls, events: Sequence[Event], place: int, offset: int) -> "Awaited":
+        event, stream = events[place], _name_stream(events[place])
+        earlier = (each for each in events[:place] if each.at_ns == event.at_ns)
+        return cls(event, sum(_name_stream(each) == stream for each in earlier), offset)
+
+    def notice(self, event: Event, zero_ns: int) -> bool:
+        """Counts an event of the replay, whose history begins at `zero_ns`. Returns whether it is the awaited one."""
+        if event.at_ns - zero_ns != self.event.at_ns or _name_stream(event) != _name_stream(self.event):
+            return False
+        self.earlier -= 1
+        return self.earlier == -1 and event.content == self.event.content
+
+
+def _name_stream(event: Event) -> tuple[object, ...]:
+    return event.node, event.kind, event.target, event.route
+
+
+def hash_recent(events: Reversible[Event], node: str, before_ns: int, zero_ns: int = 0) -> int:
+    """Returns a hash of what a node has last done before a time of the history. Logs do not count, as they change no run."""
+    own = (each for each in reversed(events) if each.node == node and each.kind != "log")
+    earlier = (each for each in own if each.at_ns - zero_ns < before_ns)
+    facts = [
+        (each.at_ns - zero_ns, each.kind, each.target, each.content)
+        for each in islice(earlier, RECENT_EVENTS)
+    ]
+    return zlib.crc32(msgspec.msgpack.encode(facts))
 
 
 def pack(encoded: bytes, zero_ns: int) -> bytes:

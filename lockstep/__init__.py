@@ -91,6 +91,7 @@ from sunder.lockstep.protocol import (
     Program,
     Start,
     Stop,
+    ThreadIds,
     Watchlist,
 )
 from sunder.lockstep.requests import Death, Pieces, Supervisor
@@ -123,6 +124,7 @@ __all__ = [
     "Stop",
     "Supervisor",
     "SupervisorDied",
+    "ThreadIds",
     "Watchlist",
     "connect",
     "find_cache",

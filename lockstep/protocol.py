@@ -4,6 +4,8 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from sunder.history.capture import Awaited
+
 REQUEST = 1000
 """The system call with which the controller asks the supervisor (wire.py)."""
 
@@ -92,8 +94,10 @@ class Inspection(msgspec.Struct, frozen=True, kw_only=True):
     """The moment counts from `zero_ns`, which is a time of a true wall clock. A run that hangs earlier stops there."""
     program: str | None = None
     """In place of a moment: the run stops when a program of this name starts. "" stands for the first one."""
-    output: bytes = b""
-    """If a thread of the node writes or sends these bytes at that moment, the run stops just before it does."""
+    event: Awaited | None = None
+    """An event of that moment. The run stops at the system call or the signal with which a thread causes it."""
+    lists_functions: bool = False
+    """Whether to fill `Stop.functions`. It rules out a live debugger, whose breakpoints are of the same kind."""
     files: str = ""
     """A new folder for the node's files."""
     cores: str = ""
@@ -111,12 +115,24 @@ class Program(NamedTuple):
     """The names of all files whose code it has loaded."""
 
 
+class ThreadIds(NamedTuple):
+    local_id: int
+    """The id that the node sees."""
+    pointer: int
+    """The value of `pthread_self()`."""
+
+
 class Stop(NamedTuple):
     """The run stands at the moment of an `Inspection`."""
 
     programs: list[Program]
     """The node's server comes first. A node that is down has none."""
-    is_before_output: bool
+    thread: ThreadIds | None
+    """The thread that causes `Inspection.event`, if there is one. It belongs to the first program."""
+    functions: list[str]
+    """The own functions that this program has entered in that instant, in order of their first calls. Only Go has them."""
+    recent: int
+    """The result of `capture.hash_recent` for the node. It shows whether a replay has gone the same way so far."""
     clock: tuple[int, int]
     """The address at which each process has the time in nanoseconds, and its value at `Inspection.zero_ns`."""
     problem: str

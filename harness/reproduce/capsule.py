@@ -25,6 +25,7 @@ PARTS = (
     run_files.CHANGES,
     run_files.UNUSUAL,
     run_files.NEEDS,
+    run_files.STACKS,
     run_files.WHY,
     samples.FILE,
 )

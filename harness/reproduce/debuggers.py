@@ -1,4 +1,4 @@
-"""Starts gdb or dlv for a stopped node, and prints the stacks of a core dump with the tool for its language."""
+"""Starts gdb or dlv for a stopped node, and reads the stacks of a core dump with the tool for its language."""
 
 import os
 import re
@@ -32,7 +32,9 @@ TOOLS: dict[Language, str] = {"Go": "dlv", "Java": "jhsdb", "Python": "py-spy", 
 
 LLDB_SERVER = '#!/bin/sh\necho "$2" > "$0.new" && mv "$0.new" "$0.port"\nexec sleep 30\n'
 """dlv talks only to a server that it has started itself. This one just tells sunder the port that dlv is going to call."""
-POLL_SECONDS = 0.05
+POLL_SECONDS, FRAMES_MAX = 0.05, 64
+GDB_SETTINGS = ("set debug-file-directory", "set debuginfod enabled off", "set filename-display absolute")
+"""With the debug files of the host, the frames of libc would look like those of the program."""
 PLAIN = {"TERM": "dumb"}
 """Keeps dlv from colouring what it prints."""
 
@@ -54,9 +56,13 @@ def find_tool(name: str) -> str:
     raise UsageError(f"{name} is not installed: {INSTALL[name]}")
 
 
+def has_debug_information(program: Program) -> bool:
+    return bool(list_sections(program.file).keys() & {".debug_info", ".zdebug_info"})
+
+
 def check_symbols(program: Program, tool: str) -> None:
     """dlv needs debug information, and raises UsageError here. gdb can do a little without it."""
-    if list_sections(program.file).keys() & {".debug_info", ".zdebug_info"}:
+    if has_debug_information(program):
         return
     if tool == "dlv":
         raise UsageError(
@@ -79,31 +85,38 @@ def open_core(language: Language, folder: Path) -> list[str]:
     }[language]
 
 
-def print_stacks(program: Program, folder: Path) -> None:
-    """Prints the stacks of all threads in a core dump. Raises UsageError if the tool is missing, or fails."""
+def read_stacks(program: Program, folder: Path) -> str:
+    """Returns the stacks of all threads in a core dump, as its tool prints them. Raises UsageError if the tool is missing, or fails."""
     tool, *words = open_core(language := find_language(program), folder)
     if language == "Go":
         check_symbols(program, tool)
     more = {
         "dlv": ["--allow-non-terminal-interactive"],
-        "gdb": ["-q", "-batch", "-ex", "thread apply all backtrace"],
+        "gdb": [
+            "-q",
+            "-batch",
+            *(word for each in GDB_SETTINGS for word in ("-iex", each)),
+            "-ex",
+            f"thread apply all backtrace {FRAMES_MAX}",
+        ],
+        "py-spy": ["--full-filenames"],
     }
     command = [find_tool(tool), *words, *more.get(tool, ())]
     done = subprocess.run(
         command,
-        input="goroutines -t\n",
+        input=f"goroutines -t {FRAMES_MAX}\n",
         capture_output=True,
         text=True,
         errors="replace",
         check=False,
         env=os.environ | PLAIN,
     )
-    screen.lines(done.stdout.replace("(dlv) ", "").rstrip())
     if done.returncode:
         reason = (done.stderr.strip().splitlines() or ["no message"])[0]
         raise UsageError(
             f"{tool} could not read the stacks ({reason}): run `{shlex.join([tool, *words])}` to see why"
         )
+    return done.stdout.replace("(dlv) ", "").rstrip()
 
 
 @dataclass
@@ -233,6 +246,8 @@ class Request:
     is_live: bool
     keeps_cores: bool
     prints_stacks: bool
+    action: str = ""
+    """Says what causes the event of the inspection, such as `renames log.new to log`."""
     has_arrived: bool = False
 
     def arrive(self, stop: Stop) -> tuple[socket.socket, int] | None:
@@ -246,14 +261,14 @@ class Request:
         if not (self.is_live or wanted.cores):
             return None
         program = self._choose_process(stop.programs)
-        where = ", just before it answers or logs" if stop.is_before_output else ""
+        where = f", in the thread that {self.action}" if stop.thread and program is stop.programs[0] else ""
         screen.note(
             f"{program.name} (process {program.pid}) on {wanted.node} is stopped {self.moment}{where}"
         )
         for each in stop.programs if self.keeps_cores else ():
             screen.out(shlex.join(open_core(find_language(each), self._find_core(each))))
         if self.prints_stacks:
-            print_stacks(program, self._find_core(program))
+            screen.lines(read_stacks(program, self._find_core(program)))
         if not self.is_live:
             return None
         if (tool := self._choose_debugger(program)) == "dlv":  # gdb has `monitor time`

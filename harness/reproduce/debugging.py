@@ -1,9 +1,15 @@
-"""Repeats a saved run in lockstep, and stops it at one moment for a look at a node."""
+"""Repeats a saved run in simulated time, and stops it at one moment for a look at a node."""
 
 import dataclasses
 import math
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from types import FrameType
 
-from sunder.harness.common import screen
+from msgspec.structs import replace
+
+from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
@@ -11,58 +17,62 @@ from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
-from sunder.harness.reproduce import replaying
+from sunder.harness.reproduce import backtraces, replaying
 from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import decisive
-from sunder.harness.results.report.why.case import Case
+from sunder.harness.results.report.why.stacks import Moment, Stacks, summarize
 from sunder.harness.worlds.lockstep.world import InspectedLockstep, Lockstep
+from sunder.harness.worlds.simulator.inspection import InspectedSimulator
 from sunder.history import capture
+from sunder.history.capture import Awaited, Event
 from sunder.history.durations import duration_seconds
 from sunder.history.limits import printable
-from sunder.lockstep import Inspection, InspectionHook
+from sunder.lockstep import Inspection, InspectionHook, Stop
+
+NO_THREAD = "The replay has met no thread that causes this event."
+DIFFERS = "The replay has gone another way before this moment: see what `sunder replay` says."
 
 
 def prepare(source: Input, settings: Settings) -> Test:
-    """Returns the test that repeats a run exactly. Raises UsageError unless it ran in lockstep."""
+    """Returns the test that repeats a run exactly. Raises UsageError unless it ran in lockstep or in the simulator."""
     test = build_test(
         settings, None if replaying.repeats_from_seed(source, settings) else source.pace(settings.world)
     )
     began_ns = source.environment.get("began_ns")
-    if not (isinstance(test.world, Lockstep) and isinstance(began_ns, int) and 0 < began_ns < 1 << 62):
+    is_lockstep = isinstance(test.world, Lockstep) and isinstance(began_ns, int) and 0 < began_ns < 1 << 62
+    if not (source.folder and (is_lockstep or test.world.simulated)):
         raise UsageError(
-            "a debugger needs real processes that repeat exactly: give the folder of a run in lockstep, "
+            "a debugger needs a run that repeats exactly: give the folder of a run in lockstep, "
             f"such as one of `sunder replay {source.name} --world lockstep`"
         )
     return test
 
 
-def choose_moment(source: Input, test: Test, moment: str | None) -> Inspection:
-    """Reads a moment such as `n1@2.5s`. By default, it is that of the wrong answer, on the node that sends it.
+def read_events(source: Input) -> list[Event]:
+    return capture.read(source.folder / run_files.CAPTURE) if source.folder else []
+
+
+def choose_moment(
+    source: Input, test: Test, text: str | None, find_decisive: Callable[[], Moment | None]
+) -> Moment:
+    """Reads a moment such as `n1@2.5s`. Without a time, it is the decisive one.
 
     Raises UsageError if the node or the time does not exist.
     """
-    node, _, time = (moment or "").partition("@")
-    nodes, output = (*test.nodes, *test.supporting_nodes), b""
+    node, _, time = (text or "").partition("@")
+    nodes = (*test.nodes, *test.supporting_nodes)
     if node and node not in nodes:
-        raise UsageError(f"{moment} names none of {', '.join(nodes)}: write it like {nodes[0]}@2.5s")
+        raise UsageError(f"{text} names none of {', '.join(nodes)}: write it like {nodes[0]}@2.5s")
     if time:
-        at_ns = _read_time(time)
-        source.check_moment(time, at_ns / 1e9)
-    elif (history := source.read_history()) and source.result and (anomalies := source.result.anomalies):
-        events = capture.read(source.folder / run_files.CAPTURE) if source.folder else []
-        found = decisive.find(Case(RunData(history, anomalies[:1]), anomalies[0], events))
-        node, at_ns = node or found.node, found.at_ns
-        if found.event is not None and node == found.node:
-            output = events[found.event].content
+        moment = Moment(node, _read_time(time))
+        source.check_moment(time, moment.at_ns / 1e9)
+    elif decisive := find_decisive():
+        moment = decisive if node in ("", decisive.node) else Moment(node, decisive.at_ns)
     else:
-        raise UsageError(
-            f"{source.name} has no wrong answer to stop at: add a moment such as {nodes[0]}@2.5s"
-        )
-    if node not in nodes:
+        raise UsageError(f"{source.name} has no failure to stop at: add a moment such as {nodes[0]}@2.5s")
+    if moment.node not in nodes:
         raise UsageError(f"no single node stands out: add one, as in {nodes[0]} or {nodes[0]}@2.5s")
-    return Inspection(node=node, zero_ns=source.environment["began_ns"], at_ns=at_ns, output=output)
+    return moment
 
 
 def _read_time(text: str) -> int:
@@ -76,13 +86,91 @@ def _read_time(text: str) -> int:
     return round(seconds * 1e9)
 
 
+def plan_inspection(source: Input, moment: Moment, events: Sequence[Event]) -> Inspection:
+    """Returns what makes a run in lockstep stop at a moment. `events` are those of its capture."""
+    zero_ns = source.environment["began_ns"]
+    return Inspection(node=moment.node, zero_ns=zero_ns, at_ns=moment.at_ns, event=_await(moment, events))
+
+
+def _await(moment: Moment, events: Sequence[Event]) -> Awaited | None:
+    return None if moment.event is None else Awaited.at(events, moment.event, moment.offset)
+
+
 def replay(test: Test, hook: InspectionHook) -> Result:
-    """Runs the whole test, and stops on the way. Raises the UsageError of the hook's debugger."""
+    """Runs the whole test in lockstep, and stops on the way. Raises the UsageError of the hook's debugger."""
     fields = {each.name: getattr(test.world, each.name) for each in dataclasses.fields(test.world)}
-    result = execution.run(dataclasses.replace(test, world=InspectedLockstep(**fields, hook=hook)))
+    return _run(dataclasses.replace(test, world=InspectedLockstep(**fields, hook=hook)))
+
+
+def simulate(
+    test: Test, moment: Moment, events: Sequence[Event], arrive: Callable[[list[list[FrameType]]], None]
+) -> Result:
+    """Does the same in the simulator. `arrive` is that of `InspectedSimulator`, and must not raise an exception."""
+    fields = {each.name: getattr(test.world, each.name) for each in dataclasses.fields(test.world)}
+    event = _await(moment, events)
+    world = InspectedSimulator(**fields, node=moment.node, at_ns=moment.at_ns, event=event, arrive=arrive)
+    return _run(dataclasses.replace(test, world=world))
+
+
+def _run(test: Test) -> Result:
+    result = execution.run(test, keeps_evidence=True)
     if result.recorded.mistake:  # a run that is already invalid does not raise it
         raise UsageError(result.recorded.mistake)
     return result
+
+
+class _Taken(BaseException):
+    """Ends a replay that has given its stacks."""
+
+
+def take_stacks(source: Input, settings: Settings, moment: Moment, events: Sequence[Event]) -> Stacks:
+    """Replays a run once. If that gives no stack, the result says why. Raises UsageError if the run cannot be repeated."""
+    test, found = prepare(source, settings), Stacks(moment, lacks=NO_THREAD)
+    if moment.node not in (*test.nodes, *test.supporting_nodes):
+        raise UsageError(f"{printable(moment.node)} is no node of this run")
+    recent: int | None = None
+
+    def read_frames(stacks: list[list[FrameType]]) -> None:
+        nonlocal found
+        found = summarize(moment, "", [backtraces.read_simulated(each) for each in stacks])
+
+    def read_core(stop: Stop) -> None:
+        nonlocal found, recent
+        found, recent = _read_core(moment, stop, cores), stop.recent
+        raise _Taken
+
+    if test.world.simulated:
+        replayed = capture.unpack(simulate(test, moment, events, read_frames).recorded.capture)
+        recent = capture.hash_recent(replayed, moment.node, moment.at_ns)
+    else:
+        with scratch.folder("cores") as cores, suppress(_Taken):
+            wanted = plan_inspection(source, moment, events)
+            is_message = wanted.event is not None and wanted.event.event.is_message
+            replay(
+                test, InspectionHook(replace(wanted, cores=str(cores), lists_functions=is_message), read_core)
+            )
+    is_same = recent == capture.hash_recent(events, moment.node, moment.at_ns)
+    return found if is_same else Stacks(moment, lacks=DIFFERS, may_improve=True)
+
+
+def _read_core(moment: Moment, stop: Stop, cores: Path) -> Stacks:
+    if stop.problem:
+        return Stacks(
+            moment,
+            lacks=f"The core dump could not be written ({stop.problem}): free some space.",
+            may_improve=True,
+        )
+    if moment.event is not None and not stop.thread:
+        return Stacks(moment, lacks=NO_THREAD)
+    if not stop.programs:
+        return Stacks(moment, lacks=f"{moment.node} has no process at that moment.")
+    program = stop.programs[0]
+    try:
+        threads, lacks = backtraces.read_threads(program, cores / str(program.pid), stop.thread)
+    except UsageError as problem:
+        return Stacks(moment, lacks=f"{problem}.", may_improve=True)
+    found = summarize(moment, program.name, threads, [each.removeprefix("main.") for each in stop.functions])
+    return replace(found, lacks=found.lacks or lacks, may_improve=bool(lacks))
 
 
 def compare(source: Input, result: Result) -> bool:

@@ -21,7 +21,7 @@ REGRESSIONS = "tests/regressions"
 _PURPOSES = {
     "shrink": "Find the few operations and faults that cause it",
     "replay": "Repeat the same schedule",
-    "explain": "Find out by experiment what the failure needs",
+    "explain": "Get the stack at the decisive event, and what the failure needs",
     "confirm": "Try the same schedule on real nodes, to rule out the simulation as the cause",
     "capsule": "Pack the run into one file, to send it to a colleague",
 }
@@ -58,7 +58,7 @@ def look_closer(
         def moment(node: str, at_ns: int) -> str:
             return shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
 
-        steps.append(Step("Stop where the failure comes out", debug))
+        steps.append(Step("Stop at the decisive moment", debug))
         steps.append(
             Step(f"Set breakpoints on {node} before it goes wrong", f"{debug} {moment(node, at_ns)}")
         )

@@ -24,6 +24,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
@@ -33,7 +34,7 @@ from sunder.harness.results import environment as surroundings
 from sunder.harness.results import next_steps, output, run_folder, unusual
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.why import explanation, needs
+from sunder.harness.results.report.why import explanation, needs, stacks
 from sunder.harness.results.report.why.case import list_lines
 from sunder.harness.results.wording import clock
 from sunder.history import capture
@@ -42,6 +43,11 @@ from sunder.history.history import History
 from sunder.history.limits import printable
 from sunder.history.stream import has_operations
 from sunder.nemeses import schedule as schedules
+
+NO_STACK = (
+    "Runs {} do not repeat exactly, so they have no stack: "
+    "find the failure with `sunder replay RUN --world lockstep`, and explain that run."
+)
 
 
 @dataclass(eq=False)
@@ -309,6 +315,7 @@ def renew_report(run: run_folder.SavedRun, history: History, file: Path | None =
 
 def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
     """Reads what a run folder has to explain its failure. A damaged file counts as missing."""
+    world = find_world(run.settings.world)
     return explanation.Evidence(
         capture.read(run.folder / run_files.CAPTURE),
         unusual.read(run.folder),
@@ -316,6 +323,8 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
         run.environment,
         partial(next_steps.look_closer, run),
         polls=capture.read(run.folder / run_files.CHANGES),
+        stacks=stacks.read(run.folder),
+        no_stack="" if world.deterministic else NO_STACK.format(world.where),
     )
 
 

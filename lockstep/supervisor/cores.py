@@ -13,7 +13,7 @@ from typing import BinaryIO, NamedTuple
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import PAGE_BYTES
-from sunder.lockstep.supervisor.scheduler import Node, Process
+from sunder.lockstep.supervisor.scheduler import Node, Process, Thread
 from sunder.lockstep.supervisor.tracee import GETFPREGS, GETREGS
 
 HEADER, SEGMENT = struct.Struct("<16sHHIQQQIHHH6x"), struct.Struct("<IIQQQQQQ")
@@ -31,8 +31,8 @@ class Region(NamedTuple):
     path: str
 
 
-def dump(process: Process, folder: Path) -> None:
-    """Makes a folder with the files `core` and `program`, and with the libraries of the process."""
+def dump(process: Process, folder: Path, current: Thread | None) -> None:
+    """Makes a folder with the files `core` and `program`, and with the libraries. A debugger selects the `current` thread."""
     folder.mkdir(parents=True)
     regions, program = [*list_regions(process)], Path(f"/proc/{process.pid}/exe")
     for path in {each.path for each in regions if "x" in each.rights} - {"", os.readlink(program)}:
@@ -40,7 +40,7 @@ def dump(process: Process, folder: Path) -> None:
             _copy_library(process.node, Path(path), folder)
     shutil.copy(program, folder / "program")
     with (folder / "core").open("wb") as file:
-        _write_core(file, process, regions)
+        _write_core(file, process, regions, current)
 
 
 def list_regions(process: Process) -> Iterator[Region]:
@@ -64,10 +64,10 @@ def _copy_library(node: Node, path: Path, folder: Path) -> None:
         os.close(parent)
 
 
-def _write_core(file: BinaryIO, process: Process, regions: list[Region]) -> None:
+def _write_core(file: BinaryIO, process: Process, regions: list[Region], current: Thread | None) -> None:
     notes = b"".join(
         struct.pack("<III8s", 5, len(content), kind, b"CORE") + content + bytes(-len(content) % 4)
-        for kind, content in _list_notes(process, regions)
+        for kind, content in _list_notes(process, regions, current)
     )
     at = HEADER.size + SEGMENT.size * (1 + len(regions))
     segments = [SEGMENT.pack(PT_NOTE, 0, at, 0, 0, len(notes), 0, 4)]
@@ -102,7 +102,9 @@ def _copy_memory(process: Process, region: Region, file: BinaryIO, at: int) -> i
     return size
 
 
-def _list_notes(process: Process, regions: list[Region]) -> Iterator[tuple[int, bytes]]:
+def _list_notes(
+    process: Process, regions: list[Region], current: Thread | None
+) -> Iterator[tuple[int, bytes]]:
     command = Path(f"/proc/{process.pid}/cmdline").read_bytes().replace(b"\0", b" ")
     yield NT_PRPSINFO, struct.pack("<24xi12x16s79sx", process.local_id, process.name.encode(), command)
     yield NT_AUXV, Path(f"/proc/{process.pid}/auxv").read_bytes()
@@ -110,7 +112,7 @@ def _list_notes(process: Process, regions: list[Region]) -> Iterator[tuple[int, 
     places = [struct.pack("<3Q", each.start, each.end, each.offset // PAGE_BYTES) for each in files]
     names = [os.fsencode(each.path) + b"\0" for each in files]
     yield NT_FILE, b"".join([struct.pack("<2Q", len(files), PAGE_BYTES), *places, *names])
-    for thread in process.threads:
+    for thread in sorted(process.threads, key=lambda each: each is not current):
         general, floating = ctypes.create_string_buffer(216), ctypes.create_string_buffer(512)
         linux.ptrace(GETREGS, thread.tid, 0, ctypes.byref(general))
         linux.ptrace(GETFPREGS, thread.tid, 0, ctypes.byref(floating))

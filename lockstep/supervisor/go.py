@@ -119,6 +119,8 @@ def take_shortcut(thread: Thread) -> bool:
         content = thread.memory.read(registers[RSI], registers[RDX])
     except OSError:
         return False
+    if watch := descriptor.scheduler.watch_thread:
+        watch(thread)
     # Taking these bytes from the Unix socket would make it report new room, and wake the program in vain.
     if is_sent := own.end.try_send(content):
         thread.answer(len(content))

@@ -316,6 +316,8 @@ class Scheduler:
         self.now_ns = BOOT_NS
         self.trace = trace
         self.capture = Capture()
+        self.watch_thread: Callable[[Thread], None] | None = None
+        """Gets each thread just before it goes on: with its system call, with its `signal`, or with its own code."""
         self.nodes: dict[str, Node] = {}
         self.draws = Draws(seed, "lockstep")
         self.skipped_ns, self.roles = 0, dict[str, str]()

@@ -253,6 +253,8 @@ class Stepper:
     def _finish_call(self, thread: Thread) -> bool:  # noqa: PLR0912  runs for each system call
         """Starts or continues the model of the thread's system call. Returns False if the thread cannot run yet."""
         wait = None
+        if self._scheduler.watch_thread:
+            self._scheduler.watch_thread(thread)
         try:
             outcome: Any = thread.call
             if new := thread.new_call:

@@ -147,6 +147,10 @@ class End:
         """Whether neither end has begun to close the connection."""
         return not any(each.is_closed or each._has_sent_all for each in (self, self.peer))
 
+    @property
+    def route(self) -> tuple[Endpoint, Endpoint]:
+        return self.peer.owner.remote or self.owner.local, self.owner.remote or self.peer.owner.local
+
     def try_send(self, content: bytes) -> bool:
         """Sends bytes in place of the program. Returns False if there is no room, or if it has shut its socket down."""
         self._read()  # earlier bytes come first
@@ -246,8 +250,7 @@ class End:
             self._scheduler.trace.add_bytes(
                 now_ns, self.node.name, f"sends to {self.peer.node.name}", content
             )
-        route = self.peer.owner.remote or self.owner.local, self.owner.remote or self.peer.owner.local
-        event = Event(now_ns, kind, self.node.name, self.peer.node.name, content, None, route)
+        event = Event(now_ns, kind, self.node.name, self.peer.node.name, content, None, self.route)
         self._segments.append((now_ns + delay_ns, segment, self._scheduler.capture.add(event)))
         if len(self._segments) == 1:
             self._schedule(now_ns + delay_ns)

@@ -242,15 +242,19 @@ def read_program(pid: int) -> dict[int, Function]:
     return _programs[key]
 
 
-def read_own_functions(pid: int) -> dict[int, Function]:
-    """Like `read_functions`, for the program of a process. Leaves out libraries in Go, and what the compiler has added."""
-    with open(f"/proc/{pid}/exe", "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
+def find_own_publishers(path: str) -> tuple[str, ...]:
+    """Returns the publishers of a Go program's own functions. Returns none if they are unknown."""
+    with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
         found = image.find(_GO_BUILD)
         main = _read_text(image, found + len(_GO_BUILD)).partition("\n")[0] if found >= 0 else ""
-    own = ("", shorten_go_name(f"{main}/main.main")[1])
-    is_unknown = main in ("", "command-line-arguments")
+    return () if main in ("", "command-line-arguments") else ("", shorten_go_name(f"{main}/main.main")[1])
+
+
+def read_own_functions(pid: int) -> dict[int, Function]:
+    """Like `read_functions`, for the program of a process. Leaves out libraries in Go, and what the compiler has added."""
+    own = find_own_publishers(f"/proc/{pid}/exe")
     return {
         at: each
         for at, each in read_program(pid).items()
-        if (is_unknown or each.publisher in own) and not _GENERATED.search(each.name)
+        if (not own or each.publisher in own) and not _GENERATED.search(each.name)
     }

@@ -1,7 +1,13 @@
 """`sunder debug`: stops a replay at one moment, and opens a node in a debugger."""
 
+import io
+import pdb
 import shutil
+import sys
+from collections import Counter
+from collections.abc import Sequence
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
 import click
@@ -12,12 +18,17 @@ from sunder.harness.cli.options import FILE, option, with_debugger, with_plugins
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, scratch, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
-from sunder.harness.reproduce import debuggers, debugging, inputs, replaying
+from sunder.harness.reproduce import backtraces, debuggers, debugging, explaining, inputs, replaying
 from sunder.harness.reproduce.changes import note_changes
 from sunder.harness.reproduce.debuggers import Request
+from sunder.harness.reproduce.inputs import Input
+from sunder.harness.results.report.why.stacks import ARROW, Moment
 from sunder.harness.results.wording import clock
+from sunder.history.capture import Event
+from sunder.history.limits import printable
 from sunder.lockstep import InspectionHook
 
 
@@ -46,10 +57,10 @@ def debug(
 ) -> int:
     """Open a node of a saved run in gdb or dlv.
 
-    Repeats a run in lockstep up to a time of its report. Without a moment, it stops where the wrong answer is about to
-    be sent. The debugger cannot write, and the whole cluster waits for it, so the run stays the same. Breakpoints last
-    through restarts of the node. When you leave, the replay runs to its end, and says whether it was the same.
-    If it has gone another way, the exit code is 2.
+    Repeats a run in lockstep up to a time of its report. Without a moment, it stops at the decisive event of
+    `sunder explain`, where a simulated run gets pdb. The debugger cannot write, and the whole cluster waits for it, so the
+    run stays the same. Breakpoints last through restarts of the node. When you leave, the replay runs to its end, and
+    says whether it was the same. If it has gone another way, the exit code is 2.
 
     \b
         sunder debug runs/latest
@@ -62,17 +73,25 @@ def debug(
     settings = inputs.settings_in(source, source.settings.world, own)
     test = debugging.prepare(source := inputs.retune(source, own), settings)
     if settings.planted_bug is not None and apply.current() is None:
-        return running.repeat_with_bug(settings.planted_bug)
-    wanted = debugging.choose_moment(source, test, moment)
+        return running.repeat_with_bug(settings.planted_bug, reads_terminal=sys.stdin.isatty())
+    events = debugging.read_events(source)
+    chosen = debugging.choose_moment(source, test, moment, lambda: explaining.find_decisive(source, events))
     note_changes(source)
-    assert source.folder is not None and wanted.at_ns is not None, source
-    time = clock(wanted.at_ns)
+    assert source.folder is not None, source
+    time, action = clock(chosen.at_ns), "" if chosen.event is None else _describe(events[chosen.event])
+    if test.world.simulated:
+        if listen or files or core or process or debugger:
+            raise UsageError(
+                "simulated nodes have no processes and no real files: use only --script or --stacks"
+            )
+        return _open_simulated(source, test, chosen, events, script, prints_stacks=stacks)
+    wanted = debugging.plan_inspection(source, chosen, events)
     folder = source.folder / run_files.DEBUG / f"{wanted.node}@{time.replace(' ', '')}"
     wanted = replace(wanted, files=_clear(folder / "files") if files else "")
     cores = _clear(folder / "cores") if core else str(scratch.until_exit("cores")) if stacks else ""
     wanted = replace(wanted, cores=cores)
     is_live = bool(script or listen or debugger) or not (files or core or stacks)
-    request = Request(wanted, f"at {time}", folder, session, process, is_live, core, stacks)
+    request = Request(wanted, f"at {time}", folder, session, process, is_live, core, stacks, action)
     screen.note(f"replaying up to {time}")
     with session.running():
         result = debugging.replay(test, InspectionHook(wanted, request.arrive))
@@ -81,6 +100,64 @@ def debug(
         raise UsageError(f"the replay has ended before {time}: choose an earlier time")
     session.check_status()
     return exits.VALID if is_same else exits.UNKNOWN
+
+
+def _open_simulated(
+    source: Input,
+    test: Test,
+    moment: Moment,
+    events: Sequence[Event],
+    script: Path | None,
+    *,
+    prints_stacks: bool,
+) -> int:
+    """Opens pdb at an event. At any other moment, no code of the node runs, so it prints the stacks of its tasks."""
+    has_arrived = False
+
+    def arrive(stacks: list[list[FrameType]]) -> None:
+        nonlocal has_arrived
+        has_arrived = True
+        where = "" if moment.event is None else f", in the code that {_describe(events[moment.event])}"
+        screen.note(f"{moment.node} is stopped at {clock(moment.at_ns)}{where}")
+        own = [frame for stack in stacks for frame in stack if backtraces.is_simulated_node(frame)]
+        if own and moment.event is not None and not prints_stacks:
+            screen.note("pdb can show frames and values, but cannot step; `continue` ends it")
+            debugger = pdb.Pdb(stdin=commands, stdout=commands and sys.stdout, nosigint=True, readrc=False)
+            debugger.reset()
+            debugger.interaction(own[0], None)
+            sys.settrace(None)
+        else:
+            counts = Counter(backtraces.read_simulated(each).own for each in stacks)
+            lines = [
+                f"{n:>4,} x {ARROW.join(map(str, frames))}" for frames, n in counts.most_common() if frames
+            ]
+            screen.lines("\n".join(lines) or "it has no task")
+
+    try:
+        commands = script and io.StringIO(script.read_text(errors="replace"))
+    except OSError as problem:
+        raise UsageError(f"cannot read {script}: {problem.strerror}") from None
+    is_same = debugging.compare(source, debugging.simulate(test, moment, events, arrive))
+    if not has_arrived:
+        raise UsageError(
+            f"the replay has not reached that moment, {clock(moment.at_ns)}: choose an earlier time"
+        )
+    return exits.VALID if is_same else exits.UNKNOWN
+
+
+def _describe(event: Event) -> str:
+    """Says what the cause of an event does."""
+    target = printable(event.target)
+    actions = {
+        "log": "writes the decisive lines to the log",
+        "write": f"writes to {target}",
+        "sync": f"syncs {target}",
+        "truncate": f"truncates {target}",
+        "unlink": f"removes {target}",
+        "rename": f"renames a file to {target}",
+        "exit": "ends the process",
+    }
+    return f"sends to {target}" if event.is_message else actions.get(event.kind, "causes the decisive event")
 
 
 def _clear(folder: Path) -> str:

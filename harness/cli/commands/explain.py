@@ -1,9 +1,11 @@
 """`sunder explain`: says on one page what broke, what the failure needs, what led to it, and where to look next."""
 
 import dataclasses
-from contextlib import nullcontext
+import os
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -24,24 +26,31 @@ from sunder.harness.cli.options import (
 )
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.common.errors import MachineProblem, UsageError, positive_seconds
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.archives import UNPACKED
+from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
+from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.results import recording, run_folder
+from sunder.harness.results import recording, run_folder, shrunk_runs
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import explanation
+from sunder.harness.results.report.why.explanation import Evidence, Explanation
 from sunder.harness.results.report.why.needs import Needs
+from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.run_folder import SavedRun
+from sunder.harness.results.wording import clock
 from sunder.history.history import History
 
 OTHERS_MAX = 2
-BUDGET = "4m"
+BUDGET, SIMULATION_SECONDS = "4m", 240
+
+UNASKED = "A capsule or an interrupted run is repeated only if you ask for it: add `--budget 1m`."
 
 
 @click.command(cls=WithSettings, takes=is_users_choice)
@@ -71,9 +80,10 @@ def explain(
 ) -> int:
     """Say why a run is red.
 
-    PATH is a saved run or history. Shows the witness, what the failure needs, the events that lead to it, and the
-    commands that look closer. A run in simulated time is first repeated with changes, to find out which faults it needs.
-    Its folder and its report keep these results. A capsule runs only with --budget. The exit code is that of `sunder check`.
+    PATH is a saved run or history. Shows the witness, the decisive event with its stack, what the failure needs, and the
+    events that lead to it. If the failure was shrunk, it explains the small run. A run in simulated time is repeated once
+    for the stack, and then with changes, to find out which faults it needs. Its folder and its report keep these results.
+    A capsule runs only with a --budget above 0. The exit code is that of `sunder check`.
 
     \b
         sunder explain runs/latest
@@ -83,55 +93,116 @@ def explain(
     seconds = 0 if budget in ("0", "0s") else positive_seconds("--budget", budget or BUDGET)
     place = sources.open_source(path)
     is_run = (place if place.is_dir() else place.parent).joinpath(run_files.SETTINGS).is_file()
-    saved = run_folder.read_run(place) if is_run else None
-    if saved:  # the commands that it prints need the user's paths too
-        run_folder.refuse_links(saved.folder)
-        chosen = configuration.read(own)
-        withheld = tuple(each for each in saved.settings.withheld if each[0] not in chosen)
-        saved = replace(
-            saved, settings=replace(configuration.override(saved.settings, chosen), withheld=withheld)
-        )
-    checkers = checkers or (saved.settings.checkers if saved else None)
-    with allowed.history():
-        result = check_file(
-            place, checkers or (), reading, partial=partial, allowed=allowed, progress=progress_on
-        )
-    found = sorted(((v, a) for v in result.checks for a in v.anomalies), key=lambda each: not each[0].judged)
+    saved = _adopt(run_folder.read_run(place), own) if is_run else None
+
+    def check(place: Path) -> tuple[Result, list[tuple[Verdict, Anomaly]]]:
+        names = checkers or (saved.settings.checkers if saved else None) or ()
+        with allowed.history():
+            result = check_file(place, names, reading, partial=partial, allowed=allowed, progress=progress_on)
+        found = ((v, a) for v in result.checks for a in v.anomalies)
+        return result, sorted(found, key=lambda each: not each[0].judged)
+
+    result, found = check(place)
+    code = exits.OF[result.verdict]
     if not found:
         note_remarks(path, result)
         why = "" if result.verdict is Valid.VALID else f" ({result.message})"
         screen.json({}) if as_json else screen.prose(f"{path}: no anomaly was found{why}")
-        return exits.OF[result.verdict]
+        return code
     if number is not None and not 1 <= number <= len(found):
         raise UsageError(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
-    verdict, anomaly = found[(number or 1) - 1]
-    evidence = explanation.Evidence() if saved is None else recording.read_evidence(saved)
-    if saved and seconds and verdict.fails and (budget or _is_due(saved, evidence, anomaly)):
-        if saved.settings.planted_bug is not None and apply.current() is None:
+    chosen = number - 1 if number else _choose(saved, found)
+    subject, small = _Subject.of(saved, found, chosen, result), None
+    if saved and not (number or checkers or _is_capsule(saved)):
+        small = shrunk_runs.find(
+            saved, Failure.of(saved.settings.system, subject.verdict.checker, subject.anomaly)
+        )
+    if small and (checked := check(small.folder))[1]:
+        subject = _Subject.of(_adopt(small, own), checked[1], _choose(small, checked[1]), checked[0])
+    page = _investigate(subject, own, allowed, seconds, is_asked=bool(budget and seconds))
+    if isinstance(page, int):
+        return page
+    note_remarks(path, result)
+    where = os.path.relpath(small.folder) if small and subject.saved is not saved else None
+    if as_json:
+        named = {"checker": subject.verdict.checker, "kind": subject.anomaly.kind, "small_run": where}
+        screen.json(named | msgspec.to_builtins(page))
+        return code
+    if where:
+        screen.lines(f"This explains the small run {where}. For the whole run, add `--anomaly {chosen + 1}`.")
+    screen.prose(f"{chosen + 1}  {_name(subject.verdict, subject.anomaly)}")
+    screen.lines("\n".join(explanation.write_text(page)))
+    others = [] if number or where else [(i, each) for i, each in enumerate(found, 1) if i != chosen + 1]
+    for i, other in others[:OTHERS_MAX]:
+        screen.prose(f"{i}  {_name(*other)}")
+    if more := len(others[OTHERS_MAX:]):
+        screen.prose(f"and {more:,} more anomalies")
+    return code
+
+
+class _Subject(NamedTuple):
+    """The anomaly to explain, and its run."""
+
+    saved: SavedRun | None
+    verdict: Verdict
+    anomaly: Anomaly
+    history: History
+    others: list[Anomaly]
+    """The other anomalies that make the run invalid."""
+
+    @staticmethod
+    def of(
+        saved: SavedRun | None, found: Sequence[tuple[Verdict, Anomaly]], chosen: int, result: Result
+    ) -> "_Subject":
+        others = [anomaly for at, (verdict, anomaly) in enumerate(found) if verdict.fails and at != chosen]
+        return _Subject(saved, *found[chosen], result.history, others)
+
+
+def _investigate(
+    subject: _Subject, own: dict[str, Any], allowed: ResourceLimits, seconds: float, *, is_asked: bool
+) -> Explanation | int:
+    """Repeats the run for what its folder lacks. If another process had to do all that, returns its exit code."""
+    saved = subject.saved
+    evidence = known = Evidence() if saved is None else recording.read_evidence(saved)
+    with allowed.history(), allowed.step("explain"):
+        explain_with = _prepare(subject)
+        page = explain_with(evidence)
+    if not (saved and subject.verdict.fails):
+        return page
+    if not (is_asked or _may_run_unasked(saved)):
+        is_missing = page.moment and not page.stacks
+        evidence = dataclasses.replace(evidence, no_stack=UNASKED) if is_missing else evidence
+    else:
+        is_tested = any(each.anomaly == subject.anomaly.message and each.attempts for each in evidence.needs)
+        experiments = seconds > 0 and (is_asked or not is_tested)
+        moment = page.moment if not page.stacks or page.stacks.may_improve else None
+        if (experiments or moment) and saved.settings.planted_bug is not None and apply.current() is None:
             from sunder.harness.cli.commands.run import repeat_with_bug
 
             return repeat_with_bug(saved.settings.planted_bug)
-        try:
-            new = _experiment(saved, verdict, anomaly, own, seconds, allowed)
-            known = [*(each for each in evidence.needs if each.anomaly != new.anomaly), new]
-            evidence = dataclasses.replace(evidence, needs=known)
-            _save(saved, known, result.history)
-        except UsageError as problem:
-            screen.note(f"no experiment could run, so all of this is only clues: {problem}")
-    note_remarks(path, result)
+        with suppress(KeyboardInterrupt):
+            if moment:
+                evidence = _add_stacks(saved, evidence, moment, own, allowed)
+            if experiments:
+                evidence = _add_needs(saved, evidence, subject, own, seconds, allowed)
+        if evidence is not known:
+            with _saving(saved):
+                recording.renew_report(saved, subject.history)
     with allowed.history(), allowed.step("explain"):
-        page = _explain(saved, verdict, anomaly, result.history, evidence)
-    if as_json:
-        screen.json({"checker": verdict.checker, "kind": anomaly.kind, **msgspec.to_builtins(page)})
-        return exits.OF[result.verdict]
-    screen.prose(f"{number or 1}  {_name(verdict, anomaly)}")
-    screen.lines("\n".join(explanation.write_text(page)))
-    if number is None:
-        for i, other in enumerate(found[1 : 1 + OTHERS_MAX], 2):
-            screen.prose(f"{i}  {_name(*other)}")
-        if more := len(found[1 + OTHERS_MAX :]):
-            screen.prose(f"and {more:,} more anomalies")
-    return exits.OF[result.verdict]
+        return page if evidence is known else explain_with(evidence)
+
+
+def _adopt(saved: SavedRun, own: dict[str, Any]) -> SavedRun:
+    """Adds the user's own settings to a run. The commands on the page need the user's paths too."""
+    run_folder.refuse_links(saved.folder)
+    chosen = configuration.read(own)
+    withheld = tuple(each for each in saved.settings.withheld if each[0] not in chosen)
+    return replace(saved, settings=replace(configuration.override(saved.settings, chosen), withheld=withheld))
+
+
+def _choose(saved: SavedRun | None, found: Sequence[tuple[Verdict, Anomaly]]) -> int:
+    named = [(verdict.checker, anomaly) for verdict, anomaly in found]
+    return shrunk_runs.choose_anomaly(saved.settings.system, saved.environment, named) if saved else 0
 
 
 def _name(verdict: Verdict, anomaly: Anomaly) -> str:
@@ -140,15 +211,60 @@ def _name(verdict: Verdict, anomaly: Anomaly) -> str:
     )
 
 
-def _is_due(saved: SavedRun, evidence: explanation.Evidence, anomaly: Anomaly) -> bool:
-    """Whether to experiment without being asked. A capsule may come from a stranger."""
+def _is_capsule(saved: SavedRun) -> bool:
+    return saved.folder.resolve().is_relative_to(UNPACKED.resolve())
+
+
+def _may_run_unasked(saved: SavedRun) -> bool:
+    """A capsule may come from a stranger."""
     is_exact = find_world(saved.settings.world).deterministic and not saved.environment.get("interrupted")
-    is_capsule = saved.folder.resolve().is_relative_to(UNPACKED.resolve())
-    return (
-        is_exact
-        and not is_capsule
-        and not any(each.anomaly == anomaly.message and each.attempts for each in evidence.needs)
-    )
+    return is_exact and not _is_capsule(saved)
+
+
+def _add_stacks(
+    saved: SavedRun, evidence: Evidence, moment: Moment, own: dict[str, Any], allowed: ResourceLimits
+) -> Evidence:
+    from sunder.harness.reproduce import explaining, inputs
+
+    screen.note(f"replaying up to {clock(moment.at_ns)} for the stack; Ctrl-C shows the page without it")
+    try:
+        source = inputs.read(saved.folder, allowed)
+        with _confining(saved, allowed, SIMULATION_SECONDS):
+            new = explaining.take_stacks(source, own, moment, evidence.events)
+        with _saving(saved):
+            explaining.save_stacks(saved.folder, new)
+    except (UsageError, MachineProblem) as problem:
+        new = Stacks(moment, lacks=f"The run could not be repeated: {str(problem).rstrip('.')}.")
+    except TimeIsUp:
+        new = Stacks(moment, lacks="The replay takes too long: `sunder debug --stacks` has no time limit.")
+    return dataclasses.replace(evidence, stacks=[new])
+
+
+def _add_needs(
+    saved: SavedRun,
+    evidence: Evidence,
+    subject: _Subject,
+    own: dict[str, Any],
+    seconds: float,
+    allowed: ResourceLimits,
+) -> Evidence:
+    try:
+        new = _experiment(saved, subject.verdict, subject.anomaly, own, seconds, allowed)
+    except UsageError as problem:
+        screen.note(f"no experiment could run, so all of this is only clues: {problem}")
+        return evidence
+    known = [*(each for each in evidence.needs if each.anomaly != new.anomaly), new]
+    with _saving(saved):
+        run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
+    return dataclasses.replace(evidence, needs=known)
+
+
+@contextmanager
+def _confining(saved: SavedRun, allowed: ResourceLimits, seconds: float) -> Generator[None]:
+    """The simulator runs in this process, so a stranger's schedule must not take all its memory or time."""
+    is_simulated = find_world(saved.settings.world).simulated
+    with allowed.memory() if is_simulated else nullcontext(), at_most(seconds if is_simulated else None):
+        yield
 
 
 def _experiment(
@@ -173,11 +289,7 @@ def _experiment(
     note_changes(source)
     screen.note(f"experimenting {world.where} for at most {seconds:.0f} s; Ctrl-C shows what is known so far")
     try:
-        # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
-        with (
-            allowed.memory() if world.simulated else nullcontext(),
-            at_most(2 * seconds if world.simulated else None),
-        ):
+        with _confining(saved, allowed, 2 * seconds):
             found = experiments.find_needs(
                 inputs.retune(source, own), settings, key, anomaly.message, seconds
             )
@@ -188,28 +300,23 @@ def _experiment(
     return found
 
 
-def _save(saved: SavedRun, known: list[Needs], history: History) -> None:
+@contextmanager
+def _saving(saved: SavedRun) -> Generator[None]:
     try:
-        run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
-        recording.renew_report(saved, history)
+        yield
     except OSError as problem:
         screen.note(f"{saved.folder} cannot keep these results: {problem.strerror}")
 
 
-def _explain(
-    saved: SavedRun | None,
-    verdict: Verdict,
-    anomaly: Anomaly,
-    history: History,
-    evidence: explanation.Evidence,
-) -> explanation.Explanation:
+def _prepare(subject: _Subject) -> Callable[[Evidence], Explanation]:
     """First finds out which operations the proof needs, unless the checker has done that."""
+    saved, verdict, anomaly, history, others = subject
     if not (verdict.judged and anomaly.without):
         from sunder.checkers.witness.minimal_witness import Examination
         from sunder.checkers.witness.subhistory import Source
 
         anomaly = Examination(Source(history), CHECKERS[verdict.checker]()).of(anomaly)
-    run, began = RunData(history, [anomaly]), evidence.environment.get("began_ns")
+    run, began = RunData(history, [anomaly]), saved and saved.environment.get("began_ns")
     texts = run_folder.list_logs(saved.folder) if saved else {}
     logs = log_lines.read(texts, began if isinstance(began, int) else None, run.witness_times_ns)
-    return explanation.explain(run, anomaly, logs.lines, evidence)
+    return lambda evidence: explanation.explain(run, anomaly, logs.lines, evidence, others)

@@ -170,7 +170,7 @@ def run(
     return show_plan(settings) if dry_run else execute(settings, as_json=as_json, verbose=verbose)
 
 
-def repeat_with_bug(planted_bug: str) -> int:
+def repeat_with_bug(planted_bug: str, *, reads_terminal: bool = False) -> int:
     """Runs the current command line again in a new process whose store has this planted bug.
 
     Raises UsageError if the bug cannot be planted.
@@ -179,7 +179,9 @@ def repeat_with_bug(planted_bug: str) -> int:
 
     configuration.must_exist("planted_bug", planted_bug)
     with apply.copy_with_bug(PLANTED_BUGS[planted_bug]) as variant:
-        return wait_for(apply.command(*arguments()), variant.environment(os.environ))
+        return wait_for(
+            apply.command(*arguments()), variant.environment(os.environ), reads_terminal=reads_terminal
+        )
 
 
 def arguments() -> list[str]:
@@ -187,14 +189,16 @@ def arguments() -> list[str]:
     return click.get_current_context().find_root().obj
 
 
-def wait_for(command: list[str], environment: Mapping[str, str]) -> int:
+def wait_for(command: list[str], environment: Mapping[str, str], *, reads_terminal: bool = False) -> int:
     """Runs a command and returns its exit code. After an interrupt, waits until the command has cleaned up."""
     # Start the child in its own process group, so that Ctrl-C reaches only this process, which passes it on to the
-    # child.
-    child = subprocess.Popen(command, env=processes.child_environment(environment), process_group=0)
+    # child. But only the terminal's own group can read from it, as a debugger does.
+    group = None if reads_terminal else 0
+    child = subprocess.Popen(command, env=processes.child_environment(environment), process_group=group)
 
     def pass_on(number: int, _frame: object) -> None:
-        child.send_signal(number)
+        if not reads_terminal:
+            child.send_signal(number)
 
     with processes.handling({signal.SIGINT: pass_on}):
         code = child.wait()

@@ -30,7 +30,7 @@ from sunder.harness.reproduce.shrinking import passes
 from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
-from sunder.harness.results import run_folder
+from sunder.harness.results import run_folder, shrunk_runs
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
@@ -281,7 +281,12 @@ def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path 
     assert shrunk.result is not None, shrunk
     recording = Recording.begin(replace(settings, seed=shrunk.result.seed), repeats="small", folder=folder)
     failure = msgspec.to_builtins(shrunk.wanted)
-    recording.environment |= {"shrunk_from": source.name, run_folder.FAILURE: failure}
+    original = shrunk_runs.identify(source.settings.seed, source.environment)
+    recording.environment |= {
+        "shrunk_from": source.name,
+        shrunk_runs.ORIGINAL: original,
+        run_folder.FAILURE: failure,
+    }
     more = {run_files.NEEDS: msgspec.json.encode(_list_needs(shrunk))} if shrunk.needed_settings else {}
     recording.report(recording.save(shrunk.result, more))
     return recording

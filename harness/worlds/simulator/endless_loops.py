@@ -190,14 +190,14 @@ def _locate(fn: Any) -> list[_Place]:
     """Returns where an event will enter the node's code, with the outermost frame first."""
     fn = fn.fn if isinstance(fn, Handle) else fn
     if coroutine := getattr(getattr(fn, "__self__", None), "coroutine", None):
-        return _select_own([*_list_awaiting(coroutine)])
+        return _select_own([*list_awaiting(coroutine)])
     while isinstance(fn, partial):
         fn = fn.func
     code = getattr(fn, "__code__", None)
     return [_Place(code, code.co_firstlineno)] if code and _is_own(code) else []
 
 
-def _list_awaiting(coroutine: Any) -> Iterator[FrameType]:
+def list_awaiting(coroutine: Any) -> Iterator[FrameType]:
     while frame := getattr(coroutine, "cr_frame", None):
         yield frame
         coroutine = coroutine.cr_await

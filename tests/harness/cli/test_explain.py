@@ -89,6 +89,13 @@ def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Pa
     assert re.search(r"> .* n1 holds 149, 51 {b:1 c:1} after EntriesDone from n3 .* <- loses 230", told)
     assert "What each replica held of k17" in (tmp_path / "runs/latest/report.html").read_text()
 
+    told = python("-m", "sunder", "explain", "runs/latest", "--budget", "0", at=tmp_path).stdout
+    assert re.search(r"(?s)Stack of n1 at that event:\n.*← Exchange\w*\.\w+ \(store/exchange.py:\d+\)", told)
+    assert len(told.splitlines()) <= 60
+    (tmp_path / "script").write_text("up\np key\ncontinue\n")
+    done = python("-m", "sunder", "debug", "runs/latest", "--script", "script", at=tmp_path)
+    assert "b'b/k17'" in done.stdout and "byte for byte" in done.stdout + done.stderr
+
 
 @pytest.mark.slow
 def test_a_small_run_names_the_setting_that_it_needs_before_and_after_experiments(tmp_path: Path) -> None:

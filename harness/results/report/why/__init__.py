@@ -13,5 +13,6 @@ story          the events around the decisive one, in order of time
 traffic        finds requests and replies in a capture
 values         finds a key and its value in the bytes of an unknown format
 payloads       makes such bytes legible
+stacks         the stack at the decisive event (reproduce/explaining.py takes it)
 section        draws the explanation
 """

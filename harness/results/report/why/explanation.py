@@ -23,6 +23,7 @@ from sunder.harness.results.report.why import decisive
 from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.life.picture import Life, write_life
 from sunder.harness.results.report.why.needs import Needs
+from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.report.why.story import Row, Story
 from sunder.harness.results.report.why.traffic import shorten
 from sunder.harness.results.unusual import CLIENTS, Comparison
@@ -31,8 +32,13 @@ from sunder.history.capture import Event, Time
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS
 
-PAGE_LINES, WITNESS_LINES_MAX, KINDS_MAX, ROWS_MIN = 56, 18, 3, 12
+PAGE_LINES = 56
+"""With the message and the names of other anomalies, `sunder explain` prints at most 60 lines."""
+WITNESS_LINES_MAX, KINDS_MAX, ROWS_MIN = 18, 3, 10
 ERRORS_MAX, TEXT_MAX, BEGIN_NS_MAX = 100_000, 120, 1_000_000_000
+
+THREADLESS = ("FIN", "RST", "loss", "start", "disk", "stall", "hold", "note")
+"""No stack belongs to these kinds of events."""
 
 _ERROR_LEVEL = re.compile(r"(?i).{0,20}\b(err|error|fatal|panic|crit|critical|severe)\b")
 
@@ -50,6 +56,9 @@ class Evidence:
     """Returns the commands that look closer at a node and a time, and at the moments when disks have lost something."""
     polls: Sequence[Event] = field(default=(), kw_only=True)
     """The changes that real nodes of the built-in store have reported."""
+    stacks: Sequence[Stacks] = ()
+    no_stack: str = ""
+    """Says why no replay can add a stack."""
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +78,10 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """Facts that no experiment has tested. The first one names the decisive event, if there is one."""
     lacks: list[str]
     """Why the page cannot say more."""
+    moment: Moment | None
+    """Where a replay can take stacks."""
+    stacks: Stacks | None
+    """None until a replay has tried that."""
     needs: list[str]
     """What experiments have shown. Empty without any."""
     life: Life | None
@@ -89,16 +102,20 @@ def explain(
     comparison = evidence.comparison or _compare_with_earlier(case)
     shown = [case.events[at] for at in (finding.event, *finding.events) if at is not None]
     losses = [(each.node, each.at_ns) for each in shown if each.kind == "loss"]
+    moment = find_moment(case, finding)
+    taken = next((each for each in evidence.stacks if each.moment == moment), None)
     found = Explanation(
         message=anomaly.message,
-        witness=_shorten(witness_lines(anomaly, run.history)),
+        witness=_shorten(witness_lines(anomaly, run.history), WITNESS_LINES_MAX),
         keys=case.keys,
         values=case.values,
         node=finding.node,
         at_ns=finding.at_ns,
         end_ns=case.end_ns,
         clues=[*finding.clues],
-        lacks=[*finding.lacks],
+        lacks=[*finding.lacks, *([evidence.no_stack] if evidence.no_stack and not taken else ())],
+        moment=moment,
+        stacks=taken,
         needs=[each for each in needs.describe(case) if each not in finding.clues] if needs else [],
         life=finding.life,
         story=[],
@@ -108,17 +125,30 @@ def explain(
     if finding.life and finding.life.rows and case.events:
         return found
     story = Story(case, finding, faults, list_leaders(run, evidence))
-    rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]))
+    rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]) - 1)
     rows = story.list_rows({each.template for each in comparison.kinds}, rows_max)
     return msgspec.structs.replace(found, story=rows)
 
 
+def find_moment(case: Case, finding: Finding) -> Moment | None:
+    """Returns where a replay finds the stacks for a finding. Returns None if no thread of a node has caused it."""
+    if finding.event is None:
+        return Moment(finding.node, finding.at_ns) if finding.is_hang and case.events else None
+    event = case.events[finding.event]
+    if event.kind in THREADLESS or event.node not in case.run.history.header.nodes:
+        return None
+    places = (event.content.find(each.encode(errors="replace")) for each in case.last_words)
+    offset = next((each for each in places if each >= 0), 0) if event.kind == "log" else 0
+    return Moment(event.node, event.at_ns, finding.event, offset)
+
+
 def write_text(found: Explanation) -> Iterator[str]:
-    """Yields the lines that follow the message."""
+    """Yields the lines that follow the message, at most PAGE_LINES. The longest parts are cut, but never the stack."""
     kinds = found.unusual.kinds[:KINDS_MAX]
     parts = {
         "": found.witness,
         "Clues": [*found.clues, *found.lacks],
+        **({found.stacks.title: [*found.stacks.write_lines()]} if found.stacks else {}),
         "What it needs, by experiment": found.needs,
         **({found.life.title: [*write_life(found.life)]} if found.life else {}),
         "In order of time": [_write_row(each, found) for each in found.story],
@@ -128,10 +158,14 @@ def write_text(found: Explanation) -> Iterator[str]:
         ],
         "Look closer": [f"{each.command}  # {each.purpose}" for each in found.commands],
     }
-    for title, lines in parts.items():
-        if title and lines:
+    sizes = {title: len(lines) for title, lines in parts.items() if lines}
+    flexible = [title for title in sizes if not (found.stacks and title == found.stacks.title)]
+    while sum(size + bool(title) for title, size in sizes.items()) > PAGE_LINES:
+        sizes[max(flexible, key=sizes.__getitem__)] -= 1
+    for title, size in sizes.items():
+        if title:
             yield f"{title}:"
-        yield from (f"    {each}" for each in lines)
+        yield from (f"    {each}" for each in _shorten(parts[title], size))
 
 
 def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
@@ -180,9 +214,14 @@ def _list_errors(run: RunData) -> Iterator[Line]:
             yield Line(int(run.clients.answered_ns[at]), CLIENTS, str(error))
 
 
-def _shorten(lines: list[str]) -> list[str]:
-    half = WITNESS_LINES_MAX // 2
-    return [*lines[:half], f"{'':10}…", *lines[1 - half :]] if len(lines) > WITNESS_LINES_MAX else lines
+def _shorten(lines: list[str], lines_max: int) -> list[str]:
+    """Keeps both ends, and a line that is marked as decisive."""
+    if len(lines) <= lines_max:
+        return lines
+    last = len(lines) - 1
+    ranked = sorted(range(len(lines)), key=lambda at: (not lines[at].startswith(">"), min(at, last - at)))
+    kept, gap = sorted(ranked[: lines_max - 1]), min(ranked[lines_max - 1 :])
+    return [f"{'':10}…" if at == gap else lines[at] for at in sorted([*kept, gap])]
 
 
 def _write_row(row: Row, found: Explanation) -> str:

@@ -25,6 +25,7 @@ UNCAPTURED = (
     "Time runs down, in seconds. Log lines have the times of their nodes' clocks. Runs in lockstep and in the simulator "
     "also show messages and syncs here."
 )
+NO_REPLAY = "`sunder explain` replays the run, and shows the stack at that moment."
 UNTESTED = "No experiment has run yet. `sunder explain` runs some, and adds their results here."
 
 
@@ -38,6 +39,7 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         if found.clues
         else None,
         *(el("p", format_message(each), class_="hint") for each in found.lacks),
+        _show_stacks(found),
         join(heading("What it needs", "(by experiment)"), needs) if is_captured else None,
         drawing.draw(found.life) if found.life else None,
         _tell(found, CAPTURED if is_captured else UNCAPTURED) if found.story else None,
@@ -67,6 +69,15 @@ def list_unusual(comparison: Comparison, shown: int) -> Markup:
         el("ul", *rows[:shown], class_="counted") if rows else el("p", "No such log line or error."),
         more(len(rows[shown:]), el("ul", *rows[shown:], class_="counted")),
     )
+
+
+def _show_stacks(found: Explanation) -> Markup | None:
+    if not (stacks := found.stacks):
+        return found.moment and el("p", format_message(NO_REPLAY), class_="hint")
+    if not (stacks.frames or stacks.library or stacks.groups):
+        return el("p", format_message(f"{stacks.title}: {cut(stacks.lacks, TEXT_MAX)}"), class_="hint")
+    text = el("pre", "\n".join(stacks.write_lines()))
+    return join(heading(stacks.title, "(each function before its caller)"), el("div", text, class_="trace"))
 
 
 def _list_facts(facts: Sequence[str]) -> Markup:

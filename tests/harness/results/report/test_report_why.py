@@ -27,6 +27,7 @@ from sunder.harness.results.report.why import explanation
 from sunder.harness.results.report.why.explanation import Evidence, Explanation
 from sunder.harness.results.report.why.needs import NeededFault, Needs
 from sunder.harness.results.report.why.payloads import describe
+from sunder.harness.results.report.why.stacks import Frame, Moment, Thread, summarize
 from sunder.harness.results.report.why.story import Row
 from sunder.history import capture as captures
 from sunder.history.capture import EVENT_BYTES, Capture, Event
@@ -102,6 +103,24 @@ ANSWER = "n2 made the answer `get of k7 -> nothing` at 60.000800 s."
 def find_decisive(found: Explanation) -> tuple[str, str]:
     [row] = [each for each in found.story if each.is_decisive]
     return row.node, row.text
+
+
+def test_a_full_page_loses_lines_of_its_longest_parts_but_keeps_the_stack_and_the_decisive_event() -> None:
+    page = explain([*COPIED, *GET])
+    threads = [Thread((Frame(f"handler{i}"),), state="waits for a lock") for i in range(50)]
+    [decisive] = [each for each in page.story if each.is_decisive]
+    others = [each for each in page.story if each is not decisive] * 9
+    full = msgspec.structs.replace(
+        page,
+        witness=["witness"] * 18,
+        clues=["clue"] * 20,
+        story=[*others, decisive, *others],
+        stacks=(stacks := summarize(Moment("n1", 0), "kv", threads)),
+    )
+    lines = [each.strip() for each in explanation.write_text(full)]
+    assert len(lines) == explanation.PAGE_LINES and sum(each.startswith(">") for each in lines) == 1
+    assert {each.strip() for each in stacks.write_lines()} <= {*lines}
+    assert len([stacks.title, *stacks.write_lines()]) <= 14
 
 
 # A lost write
@@ -576,7 +595,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     printed(words)
     with (tmp_path / "traffic.pcap").open("rb") as traffic:
         assert {dpkt.ip.IP(packet).src[-1] for _, packet in dpkt.pcap.Reader(traffic)} == {1, 2, 3}
-    assert "run in lockstep" in refused(["debug", str(file.parent), "n1@1s"])
+    assert "no real files" in refused(["debug", str(file.parent), "n1@1s", "--files"])
 
     for name in (run_files.CAPTURE, run_files.UNUSUAL):
         (file.parent / name).write_bytes(gzip.compress(b"\x91" * 10_000))

@@ -1,0 +1,65 @@
+"""Adds to the explanation of a saved run what only a replay can show."""
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from sunder.harness.judging import run_files
+from sunder.harness.reproduce import debugging, inputs
+from sunder.harness.reproduce.inputs import Input
+from sunder.harness.results import recording, run_folder
+from sunder.harness.results.report.run_data import RunData
+from sunder.harness.results.report.why import decisive, explanation, stacks
+from sunder.harness.results.report.why.case import Case
+from sunder.harness.results.report.why.stacks import Moment, Stacks
+from sunder.harness.results.shrunk_runs import choose_anomaly
+from sunder.history.capture import Event
+
+SAVED_MAX = 8
+SUMMARY_LINES = 4
+
+
+def find_decisive(source: Input, events: Sequence[Event]) -> Moment | None:
+    """Returns the decisive moment of the failure that a run stands for. Its node is "" if none stands out."""
+    if not (case := _open_case(source, events)):
+        return None
+    finding = decisive.find(case)
+    return explanation.find_moment(case, finding) or Moment(finding.node, finding.at_ns)
+
+
+def _open_case(source: Input, events: Sequence[Event]) -> Case | None:
+    history, checks = source.read_history(), source.result.checks if source.result else ()
+    found = [(v.checker, each) for v in checks if v.fails for each in v.anomalies]
+    if not (history and found):
+        return None
+    anomaly = found[choose_anomaly(source.settings.system, source.environment, found)][1]
+    return Case(RunData(history, [anomaly]), anomaly, events)
+
+
+def take_stacks(source: Input, own: Mapping[str, Any], moment: Moment, events: Sequence[Event]) -> Stacks:
+    """Replays a run with the user's `own` settings. Raises UsageError if it cannot be repeated."""
+    settings = inputs.settings_in(source, source.settings.world, own)
+    return debugging.take_stacks(inputs.retune(source, own), settings, moment, events)
+
+
+def save_stacks(folder: Path, new: Stacks) -> None:
+    """Raises OSError."""
+    known = [each for each in stacks.read(folder) if each.moment != new.moment]
+    run_folder.write_file(folder / run_files.STACKS, msgspec.json.encode([*known, new][-SAVED_MAX:]))
+
+
+def summarize(source: Input, own: Mapping[str, Any]) -> tuple[str, list[str]]:
+    """Returns the decisive sentence of a run's failure, and the first lines of its stack. The run's report gets them too.
+
+    Raises UsageError if the run cannot be repeated, and OSError if its folder cannot be written.
+    """
+    assert source.folder is not None, source
+    case = _open_case(source, events := debugging.read_events(source))
+    if not (case and (moment := explanation.find_moment(case, finding := decisive.find(case)))):
+        return "", []
+    save_stacks(source.folder, taken := take_stacks(source, own, moment, events))
+    recording.renew_report(run_folder.read_run(source.folder), case.run.history)
+    lines = [*taken.write_lines()][:SUMMARY_LINES] if taken.frames or taken.groups else []
+    return next(iter(finding.clues), ""), lines

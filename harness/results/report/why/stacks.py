@@ -1,0 +1,182 @@
+"""The stack at a decisive event, or the grouped stacks of a hung node. A replay takes them, and the run folder keeps them."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from textwrap import wrap
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from sunder.harness.judging import run_files
+from sunder.harness.results.wording import clock, count, cut
+from sunder.history import limits
+from sunder.history.capture import Time
+
+FRAMES_MAX, FUNCTIONS_MAX, GROUPS_MAX, COMMON_GROUPS = 12, 16, 11, 3
+STACK_LINES_MAX, WIDTH, NAME_MAX = 6, 140, 60
+"""With these limits, the text has at most 14 lines."""
+
+LOCK, ARROW = "waits for a lock", " \N{LEFTWARDS ARROW} "
+ONLY_LIBRARIES = (
+    "It has only libraries: the database's own code has already returned, or runs in another thread."
+)
+
+Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)]
+
+
+class Moment(msgspec.Struct, frozen=True):
+    """Where a replay stops."""
+
+    node: str
+    at_ns: Time
+    event: Number | None = None
+    """The place of an event in the capture. Without one, all threads count."""
+    offset: Number = 0
+    """The decisive byte of its content. Several writes to a pipe may make one event."""
+
+
+class Frame(msgspec.Struct, frozen=True):
+    function: str
+    file: str = ""
+    line: Number = 0
+
+    def __str__(self) -> str:
+        is_short = self.file.count("/") < 3 and not self.file.startswith(("/", "."))
+        file = cut(self.file if is_short else self.file.rpartition("/")[2], NAME_MAX)
+        place = f" ({file}:{self.line})" if file else f" (line {self.line})" if self.line else ""
+        return cut(self.function, NAME_MAX) + place
+
+
+Frames = Annotated[tuple[Frame, ...], msgspec.Meta(max_length=FRAMES_MAX + 1)]
+"""The innermost comes first. A longer stack keeps FRAMES_MAX of them, and its outermost."""
+
+
+class Thread(NamedTuple):
+    """A thread, a goroutine or a task. The innermost frames come first."""
+
+    own: tuple[Frame, ...]
+    """The frames of the database's own code."""
+    library: tuple[Frame, ...] = ()
+    """The frames that the innermost of them has called. Without own frames, it is the whole stack."""
+    state: str = ""
+    """Such as `waits for a lock`."""
+    is_cause: bool = False
+
+
+class Group(msgspec.Struct, frozen=True):
+    """Threads with the same frames in the database's own code."""
+
+    count: Number
+    state: str
+    frames: Frames
+
+
+class Stacks(msgspec.Struct, frozen=True):
+    moment: Moment
+    program: str = ""
+    frames: Frames = ()
+    """The frames of the database's own code in the thread that causes the event."""
+    library: Frames = ()
+    """Without such frames, those of its libraries."""
+    functions: Annotated[tuple[str, ...], msgspec.Meta(max_length=FUNCTIONS_MAX + 1)] = ()
+    """Without such frames, the last own functions that any thread has entered in that instant, by their first calls."""
+    groups: Annotated[list[Group], msgspec.Meta(max_length=GROUPS_MAX)] = []
+    omitted: Number = 0
+    """How many more threads are in the database's own code."""
+    lacks: str = ""
+    """Says what is missing, and what to do."""
+    may_improve: bool = False
+    """Whether another replay may show more, for example after a debugger was installed."""
+
+    @property
+    def title(self) -> str:
+        where = " on ".join(cut(each, NAME_MAX) for each in (self.program, self.moment.node) if each)
+        if self.frames or self.library:
+            return f"Stack of {where} at that event"
+        return f"Threads of {where} at {clock(self.moment.at_ns)}" if self.groups else "No stack"
+
+    def write_lines(self) -> Iterator[str]:
+        """Yields what follows the title."""
+        if self.frames:
+            yield from _chain(self.frames, STACK_LINES_MAX)
+        elif self.functions:
+            names = ", ".join(cut(each, NAME_MAX) for each in self.functions[-FUNCTIONS_MAX:])
+            earlier = "…, " if self.functions[FUNCTIONS_MAX:] else ""
+            yield ONLY_LIBRARIES
+            yield "Earlier in that instant, the process had entered these functions, in order of their first calls:"
+            yield from wrap(earlier + names, WIDTH, max_lines=STACK_LINES_MAX, placeholder=" …")
+        elif self.library:
+            yield ONLY_LIBRARIES
+            yield from _chain(self.library, 2)
+        else:
+            for each in self.groups:
+                state = each.state and f"{cut(each.state, NAME_MAX)}: "
+                yield from _chain(each.frames, 1, f"{each.count:>4,} x {state}")
+        if self.omitted:
+            yield f"and {count(self.omitted, 'more thread')} in its own code: `sunder debug --stacks` prints all"
+        if self.lacks:
+            yield cut(self.lacks, 3 * WIDTH)
+
+
+def _chain(frames: Sequence[Frame], lines_max: int, prefix: str = "") -> list[str]:
+    """Writes each frame before its caller. If they do not fit, it leaves out those next to the outermost."""
+    names = [*map(str, frames)]
+    for kept in range(min(len(names), FRAMES_MAX), 0, -1):
+        shown = names if kept == len(names) else [*names[: max(kept - 1, 1)], "…", names[-1]]
+        lines = [prefix + shown[0]]
+        for each in shown[1:]:
+            if len(lines[-1] + ARROW + each) <= WIDTH:
+                lines[-1] += ARROW + each
+            else:
+                lines.append(ARROW.lstrip() + each)
+        if len(lines) <= lines_max:
+            return lines
+    return [prefix + ARROW.join(names if len(names) < 3 else [names[0], "…", names[-1]])]
+
+
+def _trim(frames: tuple[Frame, ...]) -> tuple[Frame, ...]:
+    return (*frames[:FRAMES_MAX], *frames[FRAMES_MAX:][-1:])
+
+
+def summarize(
+    moment: Moment, program: str, threads: Sequence[Thread], functions: Sequence[str] = ()
+) -> Stacks:
+    """Keeps the stack of the thread that causes the event. Without an event, it groups those in the database's own code."""
+    if moment.event is None:
+        counts = Counter((each.state, _trim(each.own)) for each in threads if each.own)
+        groups = _choose([Group(n, state, frames) for (state, frames), n in counts.most_common()])
+        lacks = "" if groups else f"No thread of {moment.node} was in the database's own code."
+        omitted = counts.total() - sum(each.count for each in groups)
+        return Stacks(moment, program, groups=groups, omitted=omitted, lacks=lacks)
+    cause = next((each for each in threads if each.is_cause), Thread(()))
+    if cause.own:
+        return Stacks(moment, program, _trim(cause.own))
+    if cause.library:
+        return Stacks(moment, program, (), _trim(cause.library), (*functions[-FUNCTIONS_MAX - 1 :],))
+    return Stacks(moment, program, lacks="The thread that causes this event has no frames that can be named.")
+
+
+def _choose(groups: Sequence[Group]) -> list[Group]:
+    """Returns the most common groups, and the rare ones that may hold them up. `groups` begins with the most common.
+
+    The holder of a lock often runs a function in which others wait for it, and an idle loop has few frames.
+    """
+    contested = {each.frames[0].function for each in groups if each.state.startswith(LOCK)}
+    common = [each for each in groups[:COMMON_GROUPS] if each.count > 1]
+
+    def rank(group: Group) -> tuple[bool, bool, int]:
+        is_near = any(each.function in contested for each in group.frames)
+        return not is_near, group.state.startswith(LOCK), -len(group.frames)
+
+    return [*common, *sorted(groups[len(common) :], key=rank)][:GROUPS_MAX]
+
+
+def read(folder: Path) -> list[Stacks]:
+    """Returns nothing if the file is missing or damaged."""
+    try:
+        return msgspec.json.decode(
+            limits.read_stored_file(folder / run_files.STACKS, 1 << 20), type=list[Stacks]
+        )
+    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
+        return []
