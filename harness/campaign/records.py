@@ -156,6 +156,9 @@ class SmallRun(Record, frozen=True, kw_only=True):
     """Whether it passes each checker that has judged it."""
     is_cut: bool = False
     """Whether more time could have found more."""
+    clue: str = ""
+    stack: list[str] = []
+    """The sentence about its decisive event, and the first lines of the stack there. Both may be unknown."""
 
 
 class Commit(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,9 +10,11 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -23,7 +25,8 @@ from sunder.harness.campaign.records import Recheck, SmallRun
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.judging.failure import Failure, list_failures
-from sunder.harness.reproduce import emitting, inputs, shrinking
+from sunder.harness.judging.resource_limits import at_most
+from sunder.harness.reproduce import emitting, explaining, inputs, shrinking
 from sunder.harness.reproduce.attempts import RED, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.conditions import find_conditions
@@ -48,6 +51,9 @@ ATTEMPTS_MAX, SECONDS_MAX = 60, 600.0
 SAVING_SHARE, OPERATIONS_SHARE = 0.1, 1 / 3
 """The share of a turn for its last attempt and its files, and for removing single operations once the needs are known."""
 
+STACK_SECONDS = 120.0
+"""The extra time of a turn for the stack of its small run, if the campaign has that much left."""
+
 VARIATIONS = 6
 """How many variations of a small run must pass. `sunder fixed` runs more."""
 
@@ -63,12 +69,14 @@ class Shrink(Task, frozen=True, kw_only=True):
     failure: Failure
     seconds: float
     operations_seconds: float
+    total_seconds: float = 0
+    """The time for shrinking, and then for the stack of the small run."""
     known: frozenset[str]
     """The symptoms that the campaign lists. The first attempt with another one is saved."""
 
     @property
     def seconds_max(self) -> float:
-        return self.seconds + super().seconds_max
+        return max(self.seconds, self.total_seconds) + super().seconds_max
 
     def __str__(self) -> str:
         return f"shrinking {self.failure.fingerprint}"
@@ -95,7 +103,11 @@ class Shrink(Task, frozen=True, kw_only=True):
         emitting.write_test(whole, settings, shrunk, folder / TEST)
         schedule, checks = shrunk.schedule, shrunk.result.checks
         kinds = Counter([*(op.f for op in schedule.ops), *(tag_of(each.fault) for each in schedule.faults)])
+        seconds_left = 0 if shrunk.interrupted else began + self.total_seconds - time.monotonic()
+        clue, stack = _explain(folder, own, seconds_left)
         return SmallRun(
+            clue=clue,
+            stack=stack,
             job=nothing.job,
             failure=shrunk.wanted,
             run=f"{nothing.job}/{name}",
@@ -106,6 +118,14 @@ class Shrink(Task, frozen=True, kw_only=True):
             passes={each.checker: not each.fails for each in checks if each.judged},
             is_cut=not shrunk.knows_needs,
         )
+
+
+def _explain(folder: Path, own: Mapping[str, Any], seconds: float) -> tuple[str, list[str]]:
+    """Returns the decisive sentence of a small run, and the top of its stack. A failure here must not cost the small run."""
+    if seconds > 0:
+        with suppress(Exception, KeyboardInterrupt), at_most(seconds):
+            return explaining.summarize(inputs.read(folder), own)
+    return "", []
 
 
 def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tuple[Entry, Run]]:
@@ -162,6 +182,7 @@ def plan_turn(
         failure=replace(run.failure, marks=entry.failure.marks),
         seconds=seconds,
         operations_seconds=OPERATIONS_SHARE * min(seconds, left / (1 + others)),
+        total_seconds=min(seconds_left, seconds + STACK_SECONDS),
         known=known,
     )
 
