@@ -13,6 +13,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
+from itertools import groupby
 from pathlib import Path
 
 import dpkt
@@ -30,6 +31,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.attempts import BRANCHES, ORIGINAL, Original
 from sunder.harness.reproduce.changes import find_common_ns
+from sunder.history import capture
 from sunder.history.generator import SECOND
 from sunder.history.journal import read_journal
 from sunder.lockstep import TRACE
@@ -37,6 +39,7 @@ from sunder.nemeses.fault import Kill, Restart
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 2 --concurrency 2 --keys 4 --rate 20 --seed 1"
+DATA = "/var/lib/sunder"
 POWER_LOSS = "- {at: 0.6s, fault: power-loss, nodes: n1, for: 0.3s}"
 
 
@@ -146,6 +149,54 @@ def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic
     assert (2, 1, 7000, b'["k') in {(p.src[-1], p.dst[-1], p.tcp.dport, p.tcp.data[:3]) for p in packets}
 
 
+DESTROYING = """
+import os, sys
+os.chdir(sys.argv[1])
+for name in "abc":
+    with open(name, "wb") as file:
+        file.write(b"\\1" * 10)
+os.truncate("a", 8)
+os.ftruncate(os.open("a", os.O_WRONLY), 5)
+os.truncate("a", 7)
+os.open("a", os.O_WRONLY | os.O_TRUNC)
+os.rename("b", "a")
+os.unlink("c")
+os.mkdir("d")
+os.rename("a", "d")
+"""
+
+
+@pytest.mark.slow
+def test_the_capture_has_each_call_that_destroys_data(place: Path) -> None:
+    (place / "destroy.py").write_text(DESTROYING)
+    before = f"test -e {DATA}/log || python3 -S {place}/destroy.py {DATA}"
+    (place / "faults.yaml").write_text(POWER_LOSS)
+    sunder(f"{RUN} --time 1s --faults faults.yaml --option syncs=false --option 'before={before}'", place, 1)
+    events = [each for each in capture.read(place / "runs/latest/capture.msgpack.gz") if each.node == "n1"]
+    calls = [each for each in events if each.kind in ("truncate", "rename", "unlink")]
+    assert [(each.kind, each.target, each.offset, each.size) for each in calls] == [
+        ("truncate", f"{DATA}/a", 8, 2),
+        ("truncate", f"{DATA}/a", 5, 3),
+        ("truncate", f"{DATA}/a", 0, 7),
+        ("rename", f"{DATA}/a", 0, 10),
+        ("unlink", f"{DATA}/c", 0, 10),
+        ("rename", f"{DATA}/d", 0, 10),
+    ]
+    assert calls[3].content == f"{DATA}/b".encode()
+    assert [each.done_ns is not None for each in calls[3:]] == [True, True, False]
+
+
+@pytest.mark.slow
+def test_the_capture_has_the_bytes_that_a_power_loss_has_changed(failed: Path) -> None:
+    events = capture.read(failed / "runs/latest/capture.msgpack.gz")
+    own = [each for each in events if (each.node, each.target) == ("n1", f"{DATA}/log")]
+    changes, log = [each for each in own if each.kind in ("write", "loss")], bytearray()
+    for each in changes:
+        assert each.kind == "loss" or each.offset == len(log), "an append shows where the file ends"
+        log[each.offset : each.offset + each.size] = each.content
+    assert [kind for kind, _ in groupby(each.kind for each in changes)] == ["write", "loss", "write"]
+
+
 DEBUG = "debug runs/latest --plugin tiny_store.py"
 GDB_SCRIPT = """
 break write if $rdi == 3 && $rdx > 1
@@ -203,9 +254,9 @@ def test_the_files_before_and_after_a_power_loss_differ_as_the_report_says(faile
 
 
 @pytest.mark.nightly
-def test_without_a_moment_the_stacks_show_the_thread_that_sends_the_wrong_answer(failed: Path) -> None:
+def test_without_a_moment_the_stacks_show_the_thread_that_acknowledges_too_early(failed: Path) -> None:
     printed = sunder(f"{DEBUG} --stacks --core", failed)
-    assert "just before it answers" in printed and re.search(
+    assert "in the thread that sends to n2" in printed and re.search(
         r"_SocketWriter.write .*\n.*Handler.handle", printed
     )
     [core] = failed.glob("runs/latest/debug/*/cores/*/core")
@@ -405,7 +456,7 @@ def test_a_lost_name_is_a_clue_and_only_the_details_mention_the_file_system(plac
     printed = sunder(f"{RUN} --time 1s --faults faults.yaml --file-system posix --no-synced-start", place, 1)
     assert "Lost write: " in printed and "harsher" not in printed
     assert "unsynced names were lost, as POSIX allows" in printed
-    assert "the disk of n1 undoes the creation of log" in printed
+    assert "the disk undoes the creation of log" in (place / "runs/latest/why.txt").read_text()
 
 
 @pytest.mark.nightly
@@ -424,8 +475,8 @@ def test_a_failed_fsync_is_named_as_a_clue(place: Path) -> None:
     (place / "faults.yaml").write_text(
         f"- {{at: 0.2s, fault: fail-fsync, nodes: n1, for: 0.3s}}\n{POWER_LOSS}"
     )
-    printed = sunder(f"{RUN} --time 1s --faults faults.yaml --keys 30", place, 1)
-    assert "the disk of n1 fails an fsync of log" in printed
+    sunder(f"{RUN} --time 1s --faults faults.yaml --keys 30", place, 1)
+    assert "the disk fails an fsync of log" in (place / "runs/latest/why.txt").read_text()
 
 
 @pytest.mark.nightly
