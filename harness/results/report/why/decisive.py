@@ -73,8 +73,9 @@ def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
             events=others,
             life=life,
         )
-    if mistake or (life and life.rows):
-        return Finding(clues=mistake.clues if mistake else (), at_ns=case.end_ns, life=life)
+    if mistake or (life and (life.rows or life.unknown)):
+        lacks = [life.unknown] if life and life.unknown else []
+        return Finding(clues=mistake.clues if mistake else (), at_ns=case.end_ns, lacks=lacks, life=life)
     return replace(_follow_bytes(case), life=life)
 
 

@@ -117,7 +117,7 @@ def explain(
         moment=moment,
         stacks=taken,
         needs=[each for each in needs.describe(case) if each not in finding.clues] if needs else [],
-        life=finding.life,
+        life=finding.life and finding.life.select_faults({each.line for each in faults} if needs else None),
         story=[],
         unusual=comparison,
         commands=[*evidence.list_steps(finding.node, _find_begin_ns(case, finding), losses)],
@@ -165,7 +165,9 @@ def write_text(found: Explanation) -> Iterator[str]:
     for title, size in sizes.items():
         if title:
             yield f"{title}:"
-        yield from (f"    {each}" for each in _shorten(parts[title], size))
+        is_life = found.life and title == found.life.title
+        lines = write_life(found.life, size) if found.life and is_life else _shorten(parts[title], size)
+        yield from (f"    {each}" for each in lines)
 
 
 def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:

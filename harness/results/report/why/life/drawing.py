@@ -37,7 +37,7 @@ def _draw_wide(boxes: Sequence[Box]) -> Markup:
     """Each box stands to the right of its parents. An arrow follows the track of its parent, which stays free for it."""
     columns: list[int] = []
     for box in boxes:
-        parents = range(len(columns)) if box.tone == "reply" else box.parents
+        parents = box.parents or (range(len(columns)) if box.tone == "reply" else ())
         columns.append(max((columns[at] + 1 for at in parents), default=0))
     tracks, taken = dict[int, int](), set[tuple[int, int]]()
     for at in sorted(range(len(boxes)), key=columns.__getitem__):
@@ -127,7 +127,7 @@ def _draw_lanes(life: Life) -> Markup:
     head = el("div", el("time"), el("svg", *titles, width=LANE_WIDTH * len(places)), class_="moment head")
     return join(
         heading(f"What each replica held of {life.key}", ""),
-        el("p", f"{legend} {life.unknown}".strip(), class_="hint"),
+        el("p", legend, class_="hint"),
         el(
             "div",
             head,

@@ -72,7 +72,11 @@ def follow_failure(
         moment, version = lanes.births.get(value, (None, None))
         if not (moment and version and moment.record.clock):
             return "", ""
-        return lanes.write_dot(version.actor, version.counter), lanes.write_clock(moment.record)
+        # If steps are missing, the first known record with a value may be a much later one.
+        is_first = is_whole or (version.actor, version.counter) in (each[:2] for each in moment.record.clock)
+        return lanes.write_dot(version.actor, version.counter), lanes.write_clock(
+            moment.record
+        ) if is_first else ""
 
     involved = {*lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
     life = Life(
@@ -83,7 +87,7 @@ def follow_failure(
         nodes=[node for node in history.header.nodes if node in involved] if rows else [],
         primaries=lanes.primaries,
         rows=rows,
-        unknown="" if is_whole or not rows else INCOMPLETE if events else REMEMBERED,
+        unknown="" if is_whole or not lanes.moments else INCOMPLETE if events else REMEMBERED,
     )
     return life, mistake
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from typing import Literal
 
 import msgspec
 
 from sunder.harness.results.wording import clock, cut
 
-TEXT_MAX, LINES_MAX = 130, 16
+TEXT_MAX, LINES_MAX, FAULTS_MAX = 130, 16, 3
 
 Copy = Literal["record", "hint", "unknown"]
 """How a node has a write, or one that has replaced it."""
@@ -39,6 +39,8 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     mark: str = ""
     """What is wrong about it, as in `loses 886`."""
     kind: Literal["change", "hint", "step", "witness", "fault"] = "step"
+    fault_line: int | None = None
+    """For a fault, its line in the history."""
     is_decisive: bool = False
     holds: tuple[int | str, ...] | None = None
     """After a change, the values in the node's record. The followed one comes first."""
@@ -66,6 +68,13 @@ class Life(msgspec.Struct, frozen=True, kw_only=True):
     def title(self) -> str:
         return f"The life of {self.key}"
 
+    def select_faults(self, needed: Container[int] | None) -> Life:
+        """Keeps the rows of the last few faults. After experiments, `needed` has the lines of those that may matter."""
+        known = dict.fromkeys(each.fault_line for each in self.rows[::-1] if each.fault_line is not None)
+        lines = [each for each in known if needed is None or each in needed][:FAULTS_MAX]
+        rows = [each for each in self.rows if each.fault_line is None or each.fault_line in lines]
+        return msgspec.structs.replace(self, rows=rows)
+
 
 def write_life(life: Life, lines_max: int = LINES_MAX) -> Iterator[str]:
     """Yields a line for the versions, and lines for those rows that are nearest to the decisive one."""
@@ -74,7 +83,8 @@ def write_life(life: Life, lines_max: int = LINES_MAX) -> Iterator[str]:
     rows = life.rows
     center = next((at for at, each in enumerate(rows) if each.is_decisive), len(rows))
     ranked = sorted(
-        range(len(rows)), key=lambda at: (not (rows[at].mark or rows[at].kind == "witness"), abs(at - center))
+        range(len(rows)),
+        key=lambda at: (at != center, not (rows[at].mark or rows[at].kind == "witness"), abs(at - center)),
     )
     for row in (rows[at] for at in sorted(ranked[: max(1, lines_max - 1)])):
         text = cut(f"{row.node} {row.text}".strip(), TEXT_MAX)
@@ -86,8 +96,8 @@ def _write_box(box: Box, life: Life) -> str:
     replaced = ", ".join(life.boxes[at].title.removeprefix("put ") for at in box.parents)
     parts = (
         box.title,
-        box.dot and f"= {box.dot} in",
-        box.clock,
+        box.dot and f"= {box.dot}",
+        box.clock and f"in {box.clock}",
         replaced and f"replaces {replaced}",
         box.tone == "wrong" and f"({box.note})",
     )

@@ -204,7 +204,7 @@ def _find_exchange(
         if isinstance(done := end.message, messages.RootsDone) and _judge_range(done, number) == SAME:
             said += " So it takes the two Merkle roots for equal, although the records differ."
         yield Mistake([said], end.place, "the exchange ends here", rows)
-    elif not any(len(each) > 1 for each in exchanges):
+    else:
         events = trail.lanes.events
         earlier = list_messages(
             events, range(bisect_right(events, trail.subject.end_ns, key=_get_time))[::-1]
@@ -221,7 +221,7 @@ def _find_exchange(
         )
         for last in islice(own, 1):
             said = (
-                f"Anti-entropy between {pair} has not compared token range {number} since they differed. The last attempt "
+                f"Anti-entropy between {pair} has finished no comparison of token range {number} since they differed. The last attempt "
                 f"was at {clock(last.event.at_ns)}: {last.event.node} {_describe(trail, last, number)}."
             )
             yield Mistake(

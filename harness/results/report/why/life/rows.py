@@ -18,7 +18,7 @@ from sunder.harness.results.wording import join_items, plain
 from sunder.history.history import NEVER
 from sunder.store.steps import Changed, Counted, HintDropped, HintStored, Started
 
-ROWS_MAX, FAULTS_MAX, NEAR_MAX = 14, 3, 2
+ROWS_MAX, FAULTS_MAX, NEAR_MAX = 14, 50, 2
 
 
 @dataclass(frozen=True)
@@ -43,8 +43,8 @@ class Rows:
         rows = sorted([*rows, *self._word_witness()], key=lambda each: each.at_ns)
         if not any(each.kind != "witness" for each in rows):
             return []
-        center_ns = next((each.at_ns for each in rows if each.is_decisive), rows[0].at_ns)
-        rows = sorted([*self._word_faults(rows, center_ns), *rows], key=lambda each: each.at_ns)
+        end_ns = next((each.at_ns for each in rows if each.is_decisive), self.trail.subject.end_ns)
+        rows = sorted([*self._word_faults(rows, end_ns, mistake), *rows], key=lambda each: each.at_ns)
         return [replace(each, disturbed=self._list_disturbed(each.at_ns)) for each in rows]
 
     def _rank(self, mistake: Mistake) -> Iterator[int]:
@@ -68,7 +68,7 @@ class Rows:
         late = (e for e in trail.lanes.moments if e.at_ns > subject.end_ns and e.node == subject.lacking)
         yield from islice((each.place for each in late if trail.has(each.now.record)), 1)
         yield from (each.place for each in sorted(turns, key=lambda each: abs(each.place - center)))
-        if subject.old in trail.lanes.births:
+        if subject.old in trail.lanes.births and trail.lanes.births[subject.old][0].at_ns <= subject.end_ns:
             yield trail.lanes.births[subject.old][0].place
         own = [each.place for each in changes if each.node == subject.lacking]
         yield from own[-1:]
@@ -122,16 +122,19 @@ class Rows:
                 subject.end_ns, Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness")
             )
 
-    def _word_faults(self, rows: Sequence[Row], center_ns: int) -> Iterator[Row]:
-        first_ns, last_ns = rows[0].at_ns, rows[-1].at_ns
-        nodes = {*self.trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
-        during = [each for each in self.faults if each.start_ns <= last_ns and _find_end_ns(each) >= first_ns]
-        during = [each for each in during if nodes & {*each.effects}]
-        during.sort(key=lambda each: max(0, each.start_ns - center_ns, center_ns - _find_end_ns(each)))
-        for each in during[:FAULTS_MAX]:
-            yield self._at(each.start_ns, Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault"))
-            if not each.instant and (end_ns := _find_end_ns(each)) <= last_ns:
-                yield self._at(end_ns, Row(at_ns=end_ns, text=f"end of {each.label}", kind="fault"))
+    def _word_faults(self, rows: Sequence[Row], end_ns: int, mistake: Mistake) -> Iterator[Row]:
+        """Names the faults between the write and the last event of the mistake, on the nodes that have lanes."""
+        trail = self.trail
+        end_ns = max([end_ns, *(trail.lanes.events[at].at_ns for at in mistake.others)])
+        begin_ns = min(end_ns, trail.birth.at_ns if trail.birth else rows[0].at_ns)
+        nodes = {*trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
+        during = (each for each in self.faults if each.start_ns <= end_ns and _find_end_ns(each) >= begin_ns)
+        own = sorted((each for each in during if nodes & {*each.effects}), key=_find_end_ns)
+        for each in own[-FAULTS_MAX:]:
+            row = Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault", fault_line=each.line)
+            yield self._at(each.start_ns, row)
+            if not each.instant and (healed_ns := _find_end_ns(each)) <= rows[-1].at_ns:
+                yield self._at(healed_ns, replace(row, at_ns=healed_ns, text=f"end of {each.label}"))
 
     def _at(self, at_ns: int, row: Row) -> Row:
         copies = self._list_copies(self.trail.lanes.find_state(at_ns))
