@@ -44,7 +44,7 @@ from sunder.harness.results.report.why.explanation import Evidence, Explanation
 from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.run_folder import SavedRun
-from sunder.harness.results.wording import clock
+from sunder.harness.results.wording import clock, count
 from sunder.history.history import History
 
 OTHERS_MAX = 2
@@ -136,7 +136,7 @@ def explain(
     for i, other in others[:OTHERS_MAX]:
         screen.prose(f"{i}  {_name(*other)}")
     if more := len(others[OTHERS_MAX:]):
-        screen.prose(f"and {more:,} more anomalies")
+        screen.prose(f"and {count(more, 'more anomaly', 'more anomalies')}")
     return code
 
 
@@ -316,7 +316,7 @@ def _prepare(subject: _Subject) -> Callable[[Evidence], Explanation]:
         from sunder.checkers.witness.subhistory import Source
 
         anomaly = Examination(Source(history), CHECKERS[verdict.checker]()).of(anomaly)
-    run, began = RunData(history, [anomaly]), saved and saved.environment.get("began_ns")
+    run, began = RunData(history, [anomaly, *others]), saved and saved.environment.get("began_ns")
     texts = run_folder.list_logs(saved.folder) if saved else {}
     logs = log_lines.read(texts, began if isinstance(began, int) else None, run.witness_times_ns)
     return lambda evidence: explanation.explain(run, anomaly, logs.lines, evidence, others)

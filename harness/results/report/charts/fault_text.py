@@ -50,7 +50,8 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.Impair():
             said = impairment(fault)
             effects, where = _on_links(set(fault.links), nodes, said or "links impaired")
-            return effects, f"{fault.kind} {where}{f' ({said})' if said else ''}"
+            kind = name if fault.kind == "custom" else fault.kind  # a written fault need not have a kind
+            return effects, f"{kind} {where}{f' ({said})' if said else ''}"
         case faults.ResetConnections():
             effects, where = _on_links(set(fault.links), nodes, fault.effect)
             return effects, f"{name} {where}"
