@@ -16,9 +16,9 @@ from sunder.machine.failpoints.functions import find_own_publishers, shorten_go_
 
 WAITS = {
     "waits forever": r"runtime\.block$",
-    "waits for a condition": r"sync\.Cond\.|pthread_cond|[Cc]ondvar|condition_variable|Object\.wait|ConditionObject|^wait$",
+    "waits for a condition": r"sync\.Cond\.|pthread_cond|[Cc]ondvar|condition_variable|(Object|Condition)\.wait|ConditionObject",
     LOCK: r"Mutex\.R?Lock|(mutex|rwlock)_\w*lock|(Mutex|RwLock)\S*::(lock|read|write)|Lock\.lock",
-    "waits for other threads": r"WaitGroup\.Wait|pthread_join|thread::join|Thread\.join|^join$",
+    "waits for other threads": r"WaitGroup\.Wait|pthread_join|thread::join|Thread\.join",
     "sleeps": r"(?i)(\b|[a-z_]*nano|\bu)sleep\d*$",
     "waits for I/O": r"^internal/poll\.|^sun\.nio\.ch\.|"
     r"^_*(libc_)?(p?(read|write)v?(64)?|(recv|send)\w*|accept4?|connect|f(data)?sync|e?poll\w*|select)$",
@@ -145,10 +145,14 @@ def _remove_generics(function: str) -> str:
 def _parse_py_spy(printed: str, program: Program, cause: ThreadIds | None) -> Iterator[_Parsed]:
     for first, rest in _split(printed, "Thread "):
         frames = [
-            (Frame(function, file, int(line)), not re.search(r"^<|/lib/python[\d.]+/(?!\w+-packages/)", file))
+            (
+                Frame(function.replace(".<locals>", ""), file, int(line)),
+                not re.search(r"^<|/lib/python[\d.]+/(?!\w+-packages/)", file),
+            )
             for function, file, line in re.findall(r"(?m)^ +(\S+) \((.+):(\d+)\)$", rest)
         ]
-        yield _Parsed(cause is not None and f"{cause.pointer:#x} " in f"{first.lower()} ", frames)
+        number = re.match(r"Thread (0x[0-9A-Fa-f]+|\d+)", first)  # its id, or else its pthread_t
+        yield _Parsed(bool(cause and number and int(number[1], 0) in cause), frames)
 
 
 def _parse_jhsdb(printed: str, program: Program, cause: ThreadIds | None) -> Iterator[_Parsed]:
