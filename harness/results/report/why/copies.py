@@ -21,6 +21,8 @@ from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 
 CONTROLS_MAX, CONTROL_NS, COPIES_MAX, OPAQUE_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
+CONTROLS_MIN = 3
+"""So many other writes must agree to show that a database keeps fewer copies than a majority."""
 STAGES = {
     "synced": "{} had synced it",
     "written": "{} had written it without a completed sync",
@@ -184,6 +186,8 @@ def find(case: Case, answer: Finding) -> Finding:
             answer, lacks=["The capture has lost its beginning, which has the write: shrink the run first."]
         )
     required = _count_required(case, write)
+    if usual := _count_usual(case, write):
+        required = min(required, usual)
     for in_files, decodes in ((True, False), (True, True), (False, True)):
         ledger = Ledger(case, write, answer.at_ns, decodes=decodes)
         controls = (
@@ -383,6 +387,15 @@ def _list_controls(case: Case, write: Operation) -> Iterator[Operation]:
     rows = chain(range(own)[::-1][:SEARCHED_MAX], range(own + 1, len(clients))[:SEARCHED_MAX])
     similar = (o for o in map(clients.operation, rows) if (o.f, o.type) == (write.f, "ok"))
     return islice(similar, CONTROLS_MAX)
+
+
+def _count_usual(case: Case, write: Operation) -> int:
+    """Returns on how many nodes the database stores each write. Returns 0 if writes differ in that, or have a W."""
+    if "w" in write.invoke.meta or any(case.run.history.select_observations("quorums")):
+        return 0
+    ledgers = (Ledger(case, o, o.end_ns + CONTROL_NS, decodes=False) for o in _list_controls(case, write))
+    counts = [each.count_reached(in_files=True) for each in ledgers]
+    return counts[0] if len(counts) >= CONTROLS_MIN and len({*counts}) == 1 else 0
 
 
 def _count_required(case: Case, write: Operation) -> int:

@@ -138,7 +138,7 @@ def find_command(place: Path, option: str) -> str:
 def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic(failed: Path) -> None:
     page = (failed / "runs/latest/report.html").read_text()
     assert re.search(
-        r"writes \S*log: \[&quot;<mark>.*?never synced.*?power-loss n1.*?the disk \w+ \d[^<]* to log", page
+        r"writes \S*log: \[&quot;<mark>.*?never synced.*?power-loss n1.*?loses \d+ bytes of \S*log", page
     )
     assert re.search(
         r"(?m)^0\.9\d{5} s n1 the store is ready$", (failed / "runs/latest/nodes.log").read_text()
@@ -261,6 +261,8 @@ def test_without_a_moment_the_stacks_show_the_thread_that_acknowledges_too_early
     )
     [core] = failed.glob("runs/latest/debug/*/cores/*/core")
     assert b"the store is ready" in core.read_bytes()
+    told = sunder("explain runs/latest --plugin tiny_store.py --budget 0", failed, 1)
+    assert re.search(r"at that event:\n +serve.Handler.handle \(server.py:\d+\)\n", told)
 
 
 @pytest.mark.nightly
@@ -455,7 +457,7 @@ def test_a_lost_name_is_a_clue_and_only_the_details_mention_the_file_system(plac
     (place / "faults.yaml").write_text(POWER_LOSS.replace("0.6s", "0.5s"))
     printed = sunder(f"{RUN} --time 1s --faults faults.yaml --file-system posix --no-synced-start", place, 1)
     assert "Lost write: " in printed and "harsher" not in printed
-    assert "unsynced names were lost, as POSIX allows" in printed
+    assert "unsynced names were lost, as POSIX allows" in (place / "runs/latest/report.html").read_text()
     assert "the disk undoes the creation of log" in (place / "runs/latest/why.txt").read_text()
 
 
