@@ -86,7 +86,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """What experiments have shown. Empty without any."""
     life: Life | None
     story: list[Row]
-    """Empty if the lanes of the `life` show the decisive event."""
+    """Empty if the `life` has lanes."""
     unusual: Comparison
     commands: list[Step]
 
@@ -122,7 +122,7 @@ def explain(
         unusual=comparison,
         commands=[*evidence.list_steps(finding.node, _find_begin_ns(case, finding), losses)],
     )
-    if finding.life and finding.life.rows and case.events:
+    if finding.life and finding.life.rows:
         return found
     story = Story(case, finding, faults, list_leaders(run, evidence))
     rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]) - 1)

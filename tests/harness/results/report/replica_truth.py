@@ -1,6 +1,6 @@
 """Compares the lanes of explanations with the real state of all simulated replicas.
 
-It looks at that state one nanosecond after anything has happened to a key. To check planted bugs with their first seeds:
+It looks at that state before each step of a key, and after each instant with one. To check planted bugs with their first seeds:
 
     python tests/harness/results/report/replica_truth.py SEEDS [BUG ...]
 """
@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any, NamedTuple, cast
 from unittest import mock
 
@@ -44,8 +45,8 @@ class Held(NamedTuple):
     """Includes hints that are not durable yet, and deleted ones while another hint for the key is left."""
 
 
-Truth = dict[bytes, dict[int, dict[str, Held]]]
-"""By key, time and node. A node that is down has what it had in memory last."""
+Truth = dict[bytes, dict[int, list[dict[str, Held]]]]
+"""The states of all nodes within each instant, by key and time. A node that is down has what it had in memory last."""
 
 
 def run_with_truth(settings: Settings) -> tuple[Result, Truth]:
@@ -53,9 +54,8 @@ def run_with_truth(settings: Settings) -> tuple[Result, Truth]:
     run, note = SimWorld.run, SimRuntime.note
 
     def look(at_ns: int, key: bytes) -> None:
-        due.discard((at_ns, key))
         nodes: dict[str, Any] = cast("Any", worlds[0].watcher).invariants._nodes
-        truth.setdefault(key, {})[at_ns - worlds[0].started_ns] = {
+        state = {
             name: Held(
                 node.replica.load(key),
                 [hint for _, of, hint in node.hints.pending() if of == key] if node.hints.holds(key) else [],
@@ -63,11 +63,13 @@ def run_with_truth(settings: Settings) -> tuple[Result, Truth]:
             )
             for name, node in nodes.items()
         }
+        truth.setdefault(key, {}).setdefault(at_ns - worlds[0].started_ns, []).append(state)
 
     def note_and_look(process: SimRuntime, step: Any) -> None:
         note(process, step)
         loop = worlds[0].loop
         for key in [step.key] if hasattr(step, "key") else truth:
+            look(loop.now_ns, key)
             if (loop.now_ns, key) not in due:
                 due.add((loop.now_ns, key))
                 loop.post_ns(loop.now_ns + 1, look, loop.now_ns, key)
@@ -90,7 +92,7 @@ def list_ids(record: bytes) -> list[int | str]:
 
 
 def check_claims(life: Life, history: History, truth: Truth) -> Iterator[tuple[bool, str]]:
-    """Yields for each claim whether it is true. Several steps may share an instant, and the truth shows only its two ends."""
+    """Yields for each claim whether it is true. Several steps may share an instant, and any of its states counts."""
     states = truth.get(f"b/{life.key}".encode(), {})
     value = int(life.followed[4:]) if life.followed.startswith("put ") else None
     puts = graphs.put_graph(history, life.key)
@@ -108,21 +110,21 @@ def check_claims(life: Life, history: History, truth: Truth) -> Iterator[tuple[b
         return value not in ids + hinted
 
     for row in life.rows:
-        ends = [max((at for at in states if at < row.at_ns + more), default=None) for more in (0, 1)]
-        before, after = (states[at] if at is not None else {} for at in ends)
+        earlier = max((at for at in states if at < row.at_ns), default=None)
+        instant = [*(states[earlier][-1:] if earlier is not None else ()), *states.get(row.at_ns, ())]
+        lanes = {node: [each[node] for each in instant if node in each] for node in life.nodes}
         if row.holds is not None:
-            yield Counter(row.holds) == Counter(list_ids(after[row.node].record)), f"holds: {row}"
-        if row.mark == f"loses {value}" and row.holds is not None:
             yield (
-                agrees("record", before[row.node]) and value not in list_ids(after[row.node].record),
-                f"loses: {row}",
+                any(Counter(row.holds) == Counter(list_ids(e.record)) for e in lanes[row.node]),
+                f"holds: {row}",
             )
-        for node in life.nodes if value is not None and before else ():
-            if (copy := row.after.get(node)) != "unknown":
-                yield (
-                    any(agrees(copy, each[node]) for each in (before, after) if node in each),
-                    f"{node} has {copy}: {row}",
-                )
+        if row.mark == f"loses {value}" and row.holds is not None:
+            changes = (pair for pair in pairwise(lanes[row.node]) if pair[0].record != pair[1].record)
+            is_lost = any(agrees("record", old) and value not in list_ids(new.record) for old, new in changes)
+            yield is_lost, f"loses: {row}"
+        for node, lane in lanes.items() if value is not None else ():
+            if lane and (copy := row.after.get(node)) != "unknown":
+                yield any(agrees(copy, each) for each in lane), f"{node} has {copy}: {row}"
 
 
 def check_runs(bug: str, seeds: int) -> Counter[str]:

@@ -94,6 +94,7 @@ def test_overlapping_polls_of_real_nodes_give_each_change_once() -> None:
     ]
     told = tell(put(1) + put(2) + get(2), Evidence(polls=polls))
     assert [each for each in told if " n1 holds" in each] == [
+        "At 0.005000 s, n1 holds 2 {b:1} by read repair, and so it loses put 1. It had held 1 {a:1}.",
         "0.001000 s n1 holds 1 {a:1} after a write",
         "0.005000 s n1 holds 2 {b:1} by read repair <- loses 1",
     ]

@@ -6,6 +6,8 @@ from collections.abc import Iterator, Sequence
 from itertools import count as count_up
 from itertools import pairwise
 
+from msgspec.structs import replace
+
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading
 from sunder.harness.results.report.why.life.picture import Box, Life, Row
@@ -17,6 +19,7 @@ LANE_WIDTH, MIDDLE = 64, 14
 
 
 def draw(life: Life) -> Markup:
+    boxes = _shorten_clocks(life.boxes)
     shown = sum(each.tone != "reply" for each in life.boxes)
     hint = f"({shown} of {count(life.versions, 'write')}; a solid arrow leads to a write's successor"
     if any(each.dot for each in life.boxes):
@@ -24,13 +27,26 @@ def draw(life: Life) -> Markup:
     return el(
         "div",
         heading(f"The versions of {life.key}", f"{hint})"),
-        el("div", _draw_wide(life.boxes), _draw_narrow(life.boxes), class_="versions"),
+        el("div", _draw_wide(boxes), _draw_narrow(boxes), class_="versions"),
         _draw_lanes(life) if life.rows else None,
         class_="life",
     )
 
 
 # The graph of versions
+
+
+def _shorten_clocks(boxes: Sequence[Box]) -> Sequence[Box]:
+    """If a clock is too long for its box, leaves out the entries that all clocks share."""
+    entries = {each.clock: each.clock.strip("{}").split() for each in boxes if each.dot and each.clock}
+    if len(entries) < 2 or max(map(len, entries)) <= LETTERS_MAX:
+        return boxes
+    lists = entries.values()
+    own = {
+        clock: [e for e in each if e != "…" and not all(e in other for other in lists)]
+        for clock, each in entries.items()
+    }
+    return [replace(e, clock=f"{{{' '.join(['…', *own[e.clock]])}}}") if e.clock in own else e for e in boxes]
 
 
 def _draw_wide(boxes: Sequence[Box]) -> Markup:
@@ -142,7 +158,12 @@ def _draw_row(earlier: Row, row: Row, places: dict[str, float]) -> Markup:
         "div",
         el("time", clock(row.at_ns).removesuffix(" s")),
         el("svg", *_draw_shapes(earlier, row, places), width=LANE_WIDTH * len(places), aria_hidden="true"),
-        el("span", row.node and el("b", row.node), f" {row.text} ", row.mark and el("em", f"← {row.mark}")),
+        el(
+            "span",
+            row.node and el("b", row.node),
+            f" {row.text} ",
+            row.mark and el("em", f"←\N{NO-BREAK SPACE}{row.mark}"),
+        ),
         class_=f"moment of-{row.kind}"
         + (" is-marked" if row.mark else "")
         + (" is-decisive" if row.is_decisive else ""),

@@ -12,6 +12,7 @@ from sunder.harness.databases.dynamo.backlog import PREFIX
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.life import graph, mistakes
 from sunder.harness.results.report.why.life.lanes import Lanes, Trail, list_steps, list_values
+from sunder.harness.results.report.why.life.losses import find_overwrite
 from sunder.harness.results.report.why.life.picture import Life
 from sunder.harness.results.report.why.life.polls import list_changes
 from sunder.harness.results.report.why.life.reads import list_durable_copies
@@ -63,10 +64,15 @@ def follow_failure(
         op for op in proof[::-1] if op.f in ("add", "remove") and is_whole and subject.write is None
     ):
         mistake = mistake or find_wrong_item(trail, change)
+    if not events:
+        mistake = next(find_overwrite(trail), None)
     if mistake is None and claimed and violation:
         mistake = _place_claim(trail, claimed, violation[1])
-    rows = Rows(trail, faults, is_exact=bool(events)).choose(mistake or Mistake([]))
-    decisive = [value for row in rows if row.is_decisive for value in row.holds or ()][:2]
+    rows = Rows(trail, faults).choose(mistake or Mistake([]))
+    changes = [row for row in rows if row.is_decisive and row.holds] or [row for row in rows if row.holds][
+        -1:
+    ]
+    beside = [value for row in changes for value in row.holds or ()][:3]
 
     def write_clock(value: Any) -> tuple[str, str]:
         moment, version = lanes.births.get(value, (None, None))
@@ -83,7 +89,7 @@ def follow_failure(
         key=plain(subject.graph.key, 40),
         followed=subject.name,
         versions=len(subject.graph.puts) + len(subject.graph.deletes),
-        boxes=graph.draw_failure(history, subject, _label(anomaly, subject), write_clock, decisive),
+        boxes=graph.draw_failure(history, subject, _label(anomaly, subject), write_clock, beside),
         nodes=[node for node in history.header.nodes if node in involved] if rows else [],
         primaries=lanes.primaries,
         rows=rows,
@@ -153,7 +159,7 @@ def _find_trail(
         key = next((each for each in _list_differing_keys(events, end_ns) if each in graphs), None)
     if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
         return None
-    lanes = Lanes(history, key, events or list_changes(polls, f"{PREFIX}{key}"))
+    lanes = Lanes(history, key, events or list_changes(polls, f"{PREFIX}{key}"), is_exact=bool(events))
     subject = find_subject(graphs[key], list_requests(history, proof), end_ns)
     if subject.write and any(op.f == "invariant" for op in proof):  # it names all values of a record
         puts = [op for op in proof[::-1] if op.f == "put"]

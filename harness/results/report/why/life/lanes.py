@@ -90,7 +90,9 @@ def list_values(record: Record) -> list[int | str]:
 class Lanes:
     """The moments of one key, in order."""
 
-    def __init__(self, history: History, key: Any, events: Sequence[Event]) -> None:
+    def __init__(self, history: History, key: Any, events: Sequence[Event], *, is_exact: bool = True) -> None:
+        self.is_exact = is_exact
+        """False for the changes that real nodes have reported."""
         self.history, self.events = history, events
         self.key = f"{PREFIX}{key}".encode(errors="replace")
         self.is_lww = history.once(order_of).startswith("lww")
@@ -101,7 +103,10 @@ class Lanes:
         counted = (each.step.primaries for each in self.moments[::-1] if isinstance(each.step, Counted))
         primaries = find_primaries(history).get(key) or next(counted, ())
         self.primaries = [node for node in history.header.nodes[:NODES_MAX] if node in primaries]
-        self._letters = dict[int, str]()
+        actors = dict.fromkeys(version.actor for each in self.moments for version in each.record.versions)
+        self._letters = (
+            dict(zip(actors, ascii_lowercase, strict=False)) if len(actors) <= len(ascii_lowercase) else {}
+        )
 
     def _replay(self) -> Iterator[Moment]:
         state, count, nodes = dict[str, Held](), 0, self.history.header.nodes[:NODES_MAX]
@@ -159,7 +164,7 @@ class Lanes:
         return join_items([plain(each, 20) for each in names], VALUES_MAX) or "nothing"
 
     def write_clock(self, record: Record) -> str:
-        """Returns a vector clock, as in `{a:2 b:1}`. Each actor gets a letter when it is first written."""
+        """Returns a vector clock, as in `{a:2 b:1}`. Actors get letters in order of time, unless they are too many."""
         entries = [self.write_dot(actor, counter) for actor, counter, _ in record.clock[: 10 * ENTRIES_MAX]]
         entries.sort(key=lambda each: (each.index(":"), each))
         return (
@@ -249,7 +254,7 @@ class Trail:
         return self.lanes.write_values(record, (self.subject.value, self.subject.old))
 
 
-def describe_cause(moment: Moment) -> str:
+def describe_cause(moment: Moment, *, is_exact: bool) -> str:
     """Says why a node has changed a record or stored a hint, as in `after Write from n3 (handoff)`."""
     step = moment.step
     if isinstance(step, Started):
@@ -266,4 +271,6 @@ def describe_cause(moment: Moment) -> str:
         return f"after {plain(step.source[0], 20)} from {plain(step.source[1], 20)}{f' ({purpose})' if purpose else ''}"
     if purpose:
         return f"by {purpose}"
-    return "as the coordinator" if isinstance(step, Changed) and cause else ""
+    if not (isinstance(step, Changed) and cause):
+        return ""
+    return "as the coordinator" if is_exact else "after a write"

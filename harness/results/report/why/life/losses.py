@@ -56,6 +56,14 @@ def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
             yield from explain_restart(trail, each, faults, is_owed=False)
 
 
+def find_overwrite(trail: Trail) -> Iterator[Mistake]:
+    """Finds a real node that has replaced a record with the write by one without it. No event can be replayed for that."""
+    for each in filter(trail.is_loss, trail.moments) if not trail.lanes.is_lww else ():
+        if isinstance(each.step, Changed) and each.step.cause and each.record.versions:
+            said = f"{tell(trail, each)}, and so it loses {trail.subject.name}. {tell_inputs(trail, each)}"
+            yield Mistake([said], others={each.place: ""})
+
+
 def find_needed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
     """Finds a value that has returned, or a hint or a record that was given up although no other node took it over."""
     yield from _find_return(trail, faults)

@@ -23,11 +23,10 @@ ROWS_MAX, FAULTS_MAX, NEAR_MAX = 14, 50, 2
 
 @dataclass(frozen=True)
 class Rows:
-    """`is_exact` is false for the changes that real nodes remember."""
+    """Makes the rows of the lanes."""
 
     trail: Trail
     faults: Sequence[FaultSpan]
-    is_exact: bool
 
     def choose(self, mistake: Mistake) -> list[Row]:
         moments = {each.place: each for each in self.trail.lanes.moments}
@@ -43,7 +42,8 @@ class Rows:
         rows = sorted([*rows, *self._word_witness()], key=lambda each: each.at_ns)
         if not any(each.kind != "witness" for each in rows):
             return []
-        end_ns = next((each.at_ns for each in rows if each.is_decisive), self.trail.subject.end_ns)
+        marked = [each for each in rows if each.is_decisive] or [each for each in rows if each.mark]
+        end_ns = marked[-1].at_ns if marked else self.trail.subject.end_ns
         rows = sorted([*self._word_faults(rows, end_ns, mistake), *rows], key=lambda each: each.at_ns)
         return [replace(each, disturbed=self._list_disturbed(each.at_ns)) for each in rows]
 
@@ -78,11 +78,6 @@ class Rows:
         trail, step = self.trail, moment.step
         is_change = isinstance(step, Changed | Started)
         text, mark = describe_step(trail, moment), ""
-        if isinstance(step, Changed) and not self.is_exact:
-            record = trail.write_record(moment.record)
-            text = {None: f"is found to hold {record}", "write": f"holds {record} after a write"}.get(
-                step.cause, text
-            )
         value, was = trail.subject.value, moment.was.record
         if trail.is_loss(moment) and trail.has(was) and not trail.has(moment.now.record):
             is_reaped = not moment.record.versions and value not in list_values(was)

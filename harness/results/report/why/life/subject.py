@@ -79,7 +79,7 @@ def find_subject(graph: Graph, witness: Sequence[Operation], end_ns: int) -> Sub
         views = []
     # The reply to a put shows only what its coordinator has. It may lack a write, unless the proof ends with it.
     reads = [(op, shown) for op, shown in views if op.f in ("get", "replica") or op.end_ns == end_ns]
-    found = chain(_find_false_siblings(graph, views), _find_missing(graph, writes, reads, views))
+    found = chain(_find_false_siblings(graph, writes, views), _find_missing(graph, writes, reads, views))
     if subject := next(found, None):
         return subject
     write = max(writes, key=lambda op: op.index) if writes and not (reads and writes[-1].possible) else None
@@ -92,11 +92,16 @@ def find_subject(graph: Graph, witness: Sequence[Operation], end_ns: int) -> Sub
 View = tuple[Operation, Sequence[Any]]
 
 
-def _find_false_siblings(graph: Graph, views: Sequence[View]) -> Iterator[Subject]:
-    for seen, shown in views:
+def _find_false_siblings(
+    graph: Graph, writes: Sequence[Operation], views: Sequence[View]
+) -> Iterator[Subject]:
+    named = {op.invoke.value for op in writes if op.f == "put"}
+    for seen, values in views:
+        shown = sorted(values, key=lambda each: each not in named)
         for old in [each for each in shown if shown.count(each) > 1 and each in graph.puts][:1]:
             yield Subject(graph=graph, write=graph.puts[old], old=old, seen=seen, end_ns=seen.end_ns)
-        for old in graph.descent.find_replaced(shown, shown):
+        replaced = graph.descent.find_replaced(shown, shown)
+        for old in (each for each in shown if each in replaced):
             new = next(each for each in shown if graph.descent(each, old))
             yield Subject(graph=graph, write=graph.puts[new], old=old, seen=seen, end_ns=seen.end_ns)
 

@@ -21,6 +21,8 @@ def describe_step(trail: Trail, moment: Moment) -> str:
     """Says what a node does at a moment, in the present tense."""
     step, record = moment.step, trail.write_record(moment.record)
     match step:
+        case Changed(cause=None):
+            said = f"is found to hold {record}"
         case Changed() if not moment.record.versions:
             said = f"deletes its record {trail.write_record(moment.was.record)}"
         case Changed():
@@ -43,7 +45,7 @@ def describe_step(trail: Trail, moment: Moment) -> str:
             said = f"merges the replies ({'; '.join(answers)}) into {record}"
         case _:
             said = f"{'acknowledges a write with' if getattr(step, 'is_write', False) else 'makes its response to a get from'} {record}"
-    return f"{said} {describe_cause(moment)}".rstrip()
+    return f"{said} {describe_cause(moment, is_exact=trail.lanes.is_exact)}".rstrip()
 
 
 def tell(trail: Trail, moment: Moment) -> str:
