@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from commands import python
 from containers import node_image
 from other_process import run_each
 from ssh_hosts import Hosts
@@ -51,6 +52,11 @@ def check_is_found(name: str, **settings: Any) -> None:
 )
 def test_a_planted_bug_is_found_in_containers(name: str, nemesis: str) -> None:
     check_is_found(name, world="docker", nemesis=nemesis, time="20s")
+
+
+def test_a_red_report_from_containers_has_a_lane_for_each_replica(tmp_path: Path) -> None:
+    python("-m", "sunder", "run", "--world", "docker", "--plant", "no-dots", "--time", "4s", at=tmp_path)
+    assert "What each replica held" in (tmp_path / "runs/latest/report.html").read_text()
 
 
 @pytest.mark.parametrize(
