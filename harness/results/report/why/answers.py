@@ -6,10 +6,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from sunder.checkers.health.operations import READS
+from sunder.checkers.registers.model import get_written_value
 from sunder.harness.results.report.why.case import Case, Finding
-from sunder.harness.results.report.why.traffic import SEARCHED_MAX, Traffic
+from sunder.harness.results.report.why.traffic import REACTION_NS, SEARCHED_MAX, Traffic
 from sunder.harness.results.report.why.values import Pattern
-from sunder.harness.results.wording import clock, duration, join_items
+from sunder.harness.results.wording import clock, duration, items, join_items
 from sunder.history.history import Operation
 
 HOPS_MAX, MESSAGES_MAX = 4, 6
@@ -28,24 +29,39 @@ def find(case: Case) -> Finding:
     """Finds the node that made the answer which completes the proof."""
     op, traffic, events = case.wrong, case.traffic, case.events
     assert op is not None and op.node, case.anomaly
+    doubts = _describe_other_reading(case, op)
     if (origin := find_origin(case, op)) is None:
-        return Finding(at_ns=op.end_ns)
+        return Finding(clues=doubts, at_ns=op.end_ns)
     answer = events[origin.answer]
     passed = f", and {join_items(origin.relays, HOPS_MAX)} only passed it on" if origin.relays else ""
-    clues = [f"{answer.node} made the answer `{case.teller.describe(op)}` at {clock(answer.at_ns)}{passed}."]
+    clues = [
+        f"{answer.node} made the answer `{case.teller.describe(op)}` at {clock(answer.at_ns)}{passed}.",
+        *doubts,
+    ]
     heard = traffic.list_arrivals(answer.node, origin.asked_ns, answer.at_ns)
     if not heard and traffic.nodes[1:]:
         earlier = traffic.find_last_arrival(answer.node, answer.at_ns)
-        since = (
-            ""
-            if earlier is None
-            else f", nor in the {duration(origin.asked_ns - traffic.read_arrival_ns(earlier))} before"
-        )
+        quiet_ns = 0 if earlier is None else origin.asked_ns - traffic.read_arrival_ns(earlier)
+        since = f", nor in the {duration(quiet_ns)} before" if quiet_ns > REACTION_NS else ""
         clues.append(f"No message of another node reached it between the request and the answer{since}.")
         heard = [] if earlier is None else [earlier]
     own = (at for at in reversed(heard) if len(heard) == 1 or not case.is_other_work(at))
     exchanged = traffic.add_questions(islice(own, MESSAGES_MAX))
     return Finding(clues=clues, node=answer.node, at_ns=answer.at_ns, event=origin.answer, events=exchanged)
+
+
+def _describe_other_reading(case: Case, read: Operation) -> list[str]:
+    """Doubts a compare-and-set whose value the read has returned, if a write of the witness may have come before it."""
+    if (write := case.write) is None or read.f not in READS:
+        return []
+    shown = items(read.value) or [read.value]
+    swaps = (o for o in case.witness if (o.f, o.type, o.key) == ("cas", "ok", write.key) and o is not write)
+    return [
+        f"The history allows a second reading: this answer is right, and `{case.teller.request(o)}` "
+        f"wrongly succeeded after `{case.teller.request(write)}`. The two ran at the same time."
+        for o in swaps
+        if get_written_value(o) in shown and o.index < write.end and write.index < o.end
+    ][:1]
 
 
 def find_origin(case: Case, op: Operation) -> Origin | None:

@@ -27,6 +27,7 @@ STAGES = {
     "synced": "{} had synced it",
     "written": "{} had written it without a completed sync",
     "destroyed": "{} had lost it",
+    "nameless": "{} had written it only to a deleted file",
     "received": "{} had only received it",
     "": "no copy was seen on {}",
 }
@@ -59,6 +60,8 @@ class Holder:
 
     received: int | None = None
     copies: list[Copy] = field(default_factory=list[Copy])
+    nameless: int | None = None
+    """Its first write of the value to a file that had lost its name. No later process can open that."""
     unread: dict[str, int] = field(default_factory=dict[str, int])
     """The files that may hide a copy, each with its first such write."""
     legible: set[str] = field(default_factory=set[str])
@@ -88,9 +91,9 @@ class Ledger:
         return [node for node, each in self.holders.items() if each.holds(at)]
 
     def count_reached(self, *, in_files: bool) -> int:
-        return sum(
-            bool(each.copies) if in_files else each.received is not None for each in self.holders.values()
-        )
+        if in_files:
+            return sum(bool(each.copies) or each.nameless is not None for each in self.holders.values())
+        return sum(each.received is not None for each in self.holders.values())
 
     def find_stage(self, node: str, at: int) -> str:
         """Returns one of STAGES, for the moment of an event."""
@@ -99,6 +102,8 @@ class Ledger:
             return "synced" if any(each.synced_ns <= at_ns for each in live) else "written"
         if any(each.written <= at for each in holder.copies):
             return "destroyed"
+        if holder.nameless is not None and holder.nameless <= at:
+            return "nameless"
         has_arrived = holder.received is not None and self._traffic.read_arrival_ns(holder.received) <= at_ns
         return "received" if has_arrived else ""
 
@@ -143,6 +148,7 @@ class Ledger:
         _destroy([each for each in hit if (each.start, each.end) not in spans], at)
         spans -= {(each.start, each.end) for each in hit}
         if event.target.endswith(UNLINKED):
+            holder.nameless = at if spans and holder.nameless is None else holder.nameless
             return
         synced_ns = event.at_ns if event.kind == "loss" else NEVER
         if len(holder.copies) < COPIES_MAX:
@@ -218,18 +224,67 @@ class _Copies:
 
     def find_in_files(self, answer: Finding) -> Finding:
         holders = self._ledger.list_holders(self._last)
-        if answer.node in holders or len(holders) >= self._required:
-            return self._add_copies(self._describe_answer(answer))
-        if (last := self._find_last_destruction()) is None:
-            return self._add_copies(self._accuse_acknowledgement() or self._describe_answer(answer))
-        node = self._events[last].node
-        holder = self._ledger.holders[node]
-        if hiding := [path for path, at in holder.unread.items() if at < last and path not in holder.legible]:
-            doubt = f"{node} may have moved the value to `{name_file(hiding[0])}`, which sunder cannot read."
-            return self._add_copies(
-                replace(answer, lacks=[f"{doubt} So it is unknown whether a copy was destroyed."])
+        if answer.node in holders:
+            found = self._describe_answer(answer)
+        elif len(holders) >= self._required:
+            found = self._accuse_reader(answer) or self._describe_answer(answer)
+        elif (last := self._find_last_destruction()) is None:
+            found = (
+                self._accuse_unlinking() or self._accuse_acknowledgement() or self._describe_answer(answer)
             )
-        return self._add_copies(self._accuse_destruction(last))
+        elif hiding := self._find_hiding_place(last):
+            doubt = (
+                f"{self._events[last].node} may have moved the value to `{hiding}`, which sunder cannot read."
+            )
+            found = replace(answer, lacks=[f"{doubt} So it is unknown whether a copy was destroyed."])
+        else:
+            found = self._accuse_destruction(last)
+        return self._add_copies(found)
+
+    def _find_hiding_place(self, destruction: int) -> str:
+        """Returns the name of an illegible file to which a node may have moved its copy, or ""."""
+        holder = self._ledger.holders[self._events[destruction].node]
+        paths = (
+            path for path, at in holder.unread.items() if at < destruction and path not in holder.legible
+        )
+        return name_file(next(paths, ""))
+
+    def _accuse_reader(self, answer: Finding) -> Finding | None:
+        """Returns the event in which the node that made the answer had destroyed its own last copy."""
+        holder = self._ledger.holders.get(answer.node)
+        if not (holder and holder.copies):
+            return None
+        at = max(each.destroyed for each in holder.copies)
+        if self._events[at].kind == "loss" or self._find_hiding_place(at):
+            return None
+        found = self._accuse_destruction(at)
+        shown = [each for each in (*found.events, answer.event) if each is not None]
+        return replace(found, clues=[*found.clues, *answer.clues[:1]], events=shown)
+
+    def _accuse_unlinking(self) -> Finding | None:
+        """Returns the event that took the name of a file to which a node has still written the value."""
+        events, holders = self._events, self._ledger.holders.values()
+        writes = [each.nameless for each in holders if each.nameless is not None and not each.copies]
+        if (first := min(writes, default=None)) is None:
+            return None
+        write = events[first]
+        place = write.node, write.target.removesuffix(UNLINKED)
+        start = crashes.find_start(self._case, write.node, first) or 0
+        own = (at for at in range(start, first) if (events[at].node, events[at].target) == place)
+        # Only the first replacement after the last write by name has hit the file that is still open.
+        at = None
+        for each in own:
+            if events[each].kind == "write":
+                at = None
+            elif events[each].kind in ("rename", "unlink") and at is None:
+                at = each
+        if at is None:
+            return None
+        clues = [
+            f"At {clock(events[at].at_ns)}, {_describe_destruction(events[at])}, but it kept writing to the old file.",
+            f"At {clock(write.at_ns)}, it wrote {self._write} there. No later process can open that file.",
+        ]
+        return Finding(clues=clues, node=write.node, at_ns=events[at].at_ns, event=at, events=writes)
 
     def _find_last_destruction(self) -> int | None:
         """Returns the last event that has taken the number of nodes with a copy below the required one."""

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from itertools import islice
+from itertools import chain, islice
 
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.results.report.why.case import QUOTE_MAX, Case, Finding
@@ -51,7 +51,9 @@ def list_stored(case: Case, node: str, at: int) -> list[int]:
     events, start = case.events, find_start(case, node, at) or 0
     last: dict[str, int] = {}
     for each in range(start, at)[::-1][:SAMPLE_MAX]:
-        if (events[each].node, events[each].kind) == (node, "write"):
+        if (events[each].node, events[each].kind) == (node, "write") and not events[each].target.startswith(
+            "/proc/"
+        ):
             last.setdefault(events[each].target, each)
     return [*last.values()][:FILES_MAX]
 
@@ -84,18 +86,17 @@ def is_starting(case: Case, node: str, at: int) -> bool:
 def describe_start(case: Case, node: str, at: int) -> Finding:
     """Says after which fault a process has started, and what that fault did to the files that it has opened.
 
-    The events are the last changes of files by the process before it.
+    The events say what the process before it did last, above all to the damaged or last opened file.
     """
     events = case.events
     if (start := find_start(case, node, at)) is None:
         return Finding()
     started = f"Its process had started at {clock(events[start].at_ns)}"
     own = [each for each in range(at) if events[each].node == node]
-    if (
-        end := next((each for each in reversed(own) if each < start and events[each].kind == "exit"), None)
-    ) is None:
+    exits = [each for each in own if each < start and events[each].kind == "exit"]
+    if not exits:
         return Finding(clues=[f"{started}."], events=[start])
-    down_ns = events[end].at_ns, events[start].at_ns
+    down_ns = events[exits[-1]].at_ns, events[start].at_ns
     faults = [each for each in case.list_faults(*down_ns, node) if each.family in ("kill", "power", "disk")]
     after = join_items([f"{each.label} at {clock(each.start_ns)}" for each in faults], FILES_MAX)
     clues = [f"{started}, after {after}." if faults else f"{started}."]
@@ -103,20 +104,34 @@ def describe_start(case: Case, node: str, at: int) -> Finding:
     losses = [
         each for each in own if events[each].kind == "loss" and down_ns[0] <= events[each].at_ns <= down_ns[1]
     ]
-    damaged = [path for path in reversed(opened) if any(events[each].target == path for each in losses)][
-        :FILES_MAX
-    ]
+    damaged = [path for path in reversed(opened) if any(events[each].target == path for each in losses)]
+    del damaged[FILES_MAX:]
     for path in damaged:
         hit = [events[each] for each in losses if events[each].target == path]
         first, last = min(each.offset for each in hit), max(each.offset + each.size for each in hit)
         changed = f"{count(last - first, 'byte')} from byte {first:,} on"
         clues.append(f"It had opened `{name_file(path)}`, in which the fault had changed {changed}.")
     clues += describe_disk(case, node, *down_ns)
-    changes = islice(
-        (each for each in reversed(own) if each < end and events[each].kind in CHANGES), CHANGES_MAX
+    earlier = [each for each in reversed(own) if each < exits[-1]]
+    suspect = next(chain(damaged, reversed(opened)), None)
+    changes = chain(
+        islice(_follow_file(case, earlier, suspect), CHANGES_MAX),
+        islice((each for each in earlier if events[each].kind in CHANGES), FILES_MAX),
     )
     shown = [each for each in losses if events[each].target in damaged][:FILES_MAX]
     return Finding(clues=clues, events=[*shown, *[*opened.values()][-1:], start, *changes])
+
+
+def _follow_file(case: Case, places: Iterable[int], path: str | None) -> Iterator[int]:
+    """Yields those of some events, latest first, that concern a file since it was made. It may have had other names."""
+    for at in places:
+        event = case.events[at]
+        source = event.content.decode(errors="replace") if event.kind == "rename" else None
+        if source is not None and source == path:  # this was an older file with the same name
+            return
+        if event.target == path and event.kind in (*CHANGES, "open"):
+            yield at
+            path = source or path
 
 
 def describe_disk(case: Case, node: str, start_ns: int, end_ns: int) -> Iterator[str]:

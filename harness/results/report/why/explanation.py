@@ -29,7 +29,7 @@ from sunder.harness.results.report.why.traffic import shorten
 from sunder.harness.results.unusual import CLIENTS, Comparison
 from sunder.harness.results.wording import clock, cut, join_items
 from sunder.history.capture import Event, Time
-from sunder.history.history import NEVER
+from sunder.history.history import NEVER, History
 from sunder.history.op import NEMESIS
 
 PAGE_LINES = 56
@@ -106,7 +106,7 @@ def explain(
     taken = next((each for each in evidence.stacks if each.moment == moment), None)
     found = Explanation(
         message=anomaly.message,
-        witness=_shorten(witness_lines(anomaly, run.history), WITNESS_LINES_MAX),
+        witness=_write_witness(anomaly, run.history),
         keys=case.keys,
         values=case.values,
         node=finding.node,
@@ -214,6 +214,14 @@ def _list_errors(run: RunData) -> Iterator[Line]:
     for at in map(int, (run.clients.type * (run.clients.depth == 0)).nonzero()[0][:ERRORS_MAX]):
         if error := errors.names[int(errors.codes[at])]:
             yield Line(int(run.clients.answered_ns[at]), CLIENTS, str(error))
+
+
+def _write_witness(anomaly: Anomaly, history: History) -> list[str]:
+    """A long witness first loses the relations between its operations."""
+    lines = witness_lines(anomaly, history)
+    if len(lines) > WITNESS_LINES_MAX:
+        lines = witness_lines(anomaly, history, proof=False)
+    return _shorten(lines, WITNESS_LINES_MAX)
 
 
 def _shorten(lines: list[str], lines_max: int) -> list[str]:

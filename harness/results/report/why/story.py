@@ -56,6 +56,8 @@ class Story:
     ) -> None:
         self._case, self._finding, self._traffic, self._events = case, finding, case.traffic, case.events
         self._faults, self._leaders = faults[-FAULTS_MAX:], leaders
+        self._places: dict[tuple[int, str, str], int] = {}
+        """The place in the capture of each row that has one."""
 
     def list_rows(self, unusual: Container[str], rows_max: int) -> list[Row]:
         """Returns the most telling events in order of time. `unusual` has the templates that only this run has."""
@@ -78,11 +80,12 @@ class Story:
             chosen.setdefault((row.at_ns, row.node, row.target, row.text), row)
             if len(chosen) >= rows_max:
                 break
-        rows = sorted(
-            chosen.values(),
-            key=lambda row: (row.at_ns, row.node == CLIENTS, row.is_decisive, KINDS.index(row.kind)),
-        )
+        rows = sorted(chosen.values(), key=self._order)
         return [replace(row, text=shorten(row.text, case.keys, case.values, TEXT_MAX)) for row in rows]
+
+    def _order(self, row: Row) -> tuple[int, ...]:
+        place = self._places.get((row.at_ns, row.node, row.text), 0)
+        return row.at_ns, row.node == CLIENTS, row.is_decisive, KINDS.index(row.kind), place
 
     def _list_operations(self) -> Iterator[Row]:
         own = [o for o in self._case.witness if o.process != NEMESIS and (o.node or o.process != PROBE)]
@@ -119,6 +122,8 @@ class Story:
         case, finding = self._case, self._finding
         start_ns = min((each.start_ns for each in self._faults), default=case.start_ns)
         earlier = [each for each in case.lines if min(start_ns, finding.at_ns) <= each.at_ns <= case.end_ns]
+        trace = {each.strip() for each in case.anomaly.trace if case.anomaly.origin}  # the witness shows it
+        earlier = [each for each in earlier if each.text.strip() not in trace]
         new: dict[tuple[str, str], list[Line]] = {}
         for each in earlier:
             if (template := make_template(each.text)) in unusual:
@@ -156,7 +161,8 @@ class Story:
             return
         shown = [events[at] for at in finding.events]
         nodes = {finding.node, *(each.node for each in shown if each.target == finding.node)}
-        earlier = reversed(traffic.between(min(case.start_ns, finding.at_ns - RECENT_NS), finding.at_ns))
+        since_ns = max(0, min(case.start_ns, finding.at_ns - RECENT_NS))  # sunder's own probes come earlier
+        earlier = reversed(traffic.between(since_ns, finding.at_ns))
         own = (at for at in earlier if {events[at].node, events[at].target} & nodes)
         rare: dict[tuple[str, str, str], int] = {}
         for at in traffic.list_rare(own):
@@ -181,6 +187,7 @@ class Story:
         for at in places:
             row = self._describe_message(at) if self._events[at].is_message else self._describe_act(at)
             remarks = filter(None, (self._finding.remarks.get(at), row.remark))
+            self._places[row.at_ns, row.node, row.text] = at
             yield replace(row, remark="; ".join(remarks))
 
     def _describe_message(self, at: int) -> Row:
@@ -199,7 +206,10 @@ class Story:
         row, file = Row(event.at_ns, "disk", event.node, ""), name_file(event.target)
         match event.kind:
             case "write":
-                text, remark = f"writes {file}: {self._traffic.describe(at)}", _compare_page(self._events, at)
+                text, remark = (
+                    f"writes {file}: {self._traffic.describe(at) or count(event.size, 'byte')}",
+                    _compare_page(self._events, at),
+                )
                 return replace(row, text=text, remark=remark)
             case "sync" if event.done_ns is None:
                 return replace(row, text=f"begins a sync of {file}", remark="never completed", is_lost=True)

@@ -238,7 +238,38 @@ def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool
     assert ("no copy was seen on n2" not in found.clues[1]) == is_copy
 
 
+def test_a_write_to_a_replaced_file_accuses_the_event_that_replaced_it() -> None:
+    events = [*PUT, *GET]
+    for node in ("n1", "n3"):
+        events += [write(100, node, "wal", b"set k1 1"), write(1_002, node, "wal (deleted)", b"set k7 41")]
+        events += [act(ms, "rename", node, "wal", b"wal.new") for ms in (500, 700)]
+    assert explain(events).clues == [
+        "At 0.500000 s, n1 renamed `wal.new` over `wal`, but it kept writing to the old file.",
+        "At 1.002000 s, it wrote `put 41 to k7` there. No later process can open that file.",
+    ]
+
+
+def test_a_reader_that_has_destroyed_its_own_copy_is_accused_of_that() -> None:
+    found = explain([*COPIED, *store(1_005, "n2", 1_006), act(2_000, "unlink", "n2", "wal"), *GET])
+    assert (find_decisive(found), found.clues[1]) == (("n2", "deletes wal"), ANSWER)
+
+
 # A wrong answer
+
+
+@pytest.mark.parametrize(("swap_ms", "is_doubted"), [(1_005, True), (900, False)])
+def test_a_concurrent_compare_and_set_may_be_the_wrong_answer(swap_ms: int, is_doubted: bool) -> None:
+    ops = [
+        *HISTORY.events[:2],
+        Op(2, "invoke", "cas", "k7", [1, 2], node="n1", time=swap_ms * MS),
+        Op(2, "ok", "cas", "k7", [1, 2], node="n1", time=(swap_ms + 1) * MS),
+        Op(1, "invoke", "get", "k7", node="n2", time=60_000 * MS),
+        Op(1, "ok", "get", "k7", [2], node="n2", time=60_001 * MS),
+    ]
+    history = History(HISTORY.header, sorted(ops, key=lambda op: op.time))
+    witness = tuple(op.index for op in history.client)
+    found = explain(GET, Anomaly(kind="stale-read", key="k7", message="", witness=witness), history)
+    assert any("allows a second reading" in each for each in found.clues) == is_doubted
 
 
 def test_a_safe_write_accuses_the_reader_which_has_asked_nobody() -> None:
@@ -432,6 +463,18 @@ def test_a_failed_start_belongs_to_its_own_process_and_names_the_damage_of_the_f
         "Its process had started at 1.010000 s, after power-loss n2 at 1.000000 s.",
         "It had opened `wal`, in which the fault had changed 20 bytes from byte 512 on.",
     ]
+
+
+def test_a_failed_start_shows_how_the_file_that_it_read_last_was_made() -> None:
+    made = [
+        act(1, "open", "n2", "new"),
+        write(2, "n2", "new", b"state"),
+        act(2, "rename", "n2", "old", b"new"),
+    ]
+    later = [write(ms, "n2", "wal", b"entry") for ms in range(10, 20)]
+    restart = [act(100, "exit", "n2"), act(110, "start", "n2"), act(111, "open", "n2", "old")]
+    story = explain([*made, *later, *restart, act(112, "exit", "n2")], crash(200)).story
+    assert [row.text for row in story[:3]] == ["opens new", "writes new: state", "renames new to old"]
 
 
 # The page
