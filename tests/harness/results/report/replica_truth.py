@@ -16,6 +16,7 @@ from itertools import pairwise
 from typing import Any, NamedTuple, cast
 from unittest import mock
 
+import msgspec
 import networkx
 
 from sunder.checkers import graphs
@@ -86,9 +87,10 @@ def run_with_truth(settings: Settings) -> tuple[Result, Truth]:
 
 
 def list_ids(record: bytes) -> list[int | str]:
-    return (
-        [id_of(each.body) for each in versions.decode(record).versions if not each.deleted] if record else []
-    )
+    try:
+        return [id_of(each.body) for each in versions.decode(record).versions if not each.deleted]
+    except msgspec.DecodeError:  # the record is empty or damaged
+        return []
 
 
 def check_claims(life: Life, history: History, truth: Truth) -> Iterator[tuple[bool, str]]:
