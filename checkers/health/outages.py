@@ -29,6 +29,7 @@ from sunder.checkers.health.steps import describe_failpoint, description, find_i
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
+    ANOMALIES_MAX,
     OPERATIONS_MAX,
     Anomaly,
     Checker,
@@ -189,8 +190,8 @@ class Outages(Checker):
             unexcused = [each for each in every if not _is_excused(history, excuses, each, allowed)]
             # An excused outage must not hide a shorter one after the same fault.
             worst = longest if len(unexcused) == len(every) else _longest(faults, unexcused, shortest_ns)
-            anomalies = [
-                _too_long(history, fault, outage, allowed)
+            long: list[tuple[Fault | None, Outage]] = [
+                (fault, outage)
                 for fault, outage in zip(faults, worst, strict=True)
                 if outage is not None and outage.ns > allowed * 1e9
             ]
@@ -198,7 +199,11 @@ class Outages(Checker):
             if history.header.keeps_books or not history.header.families:
                 first_ns = faults[0].op.invoke.time if faults else sys.maxsize
                 early = [each for each in unexcused if _began_early(each, first_ns, allowed * 1e9)]
-                anomalies[:0] = [_too_long(history, None, each, allowed) for each in early]
+                long[:0] = [(None, each) for each in early]
+            anomalies = [
+                _too_long(history if at < ANOMALIES_MAX else None, fault, outage, allowed)
+                for at, (fault, outage) in enumerate(long)
+            ]
             evidence |= excuses.summarize()
         judged = allowed is not None
         has_measured = faults or (judged and not history.header.families)
@@ -444,7 +449,8 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
     ]
 
 
-def _too_long(history: History, fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
+def _too_long(history: History | None, fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
+    """With the `history`, it adds the last answer of each node. That takes a pass over all operations."""
     back = "" if outage.after else ", and none later"
     what = f"no {outage.only} succeeded" if outage.only else "no client was served"
     when = f"after {fault}" if fault else f"from {outage.begin_ns / 1e9:.1f} s on, before any fault"
@@ -456,7 +462,8 @@ def _too_long(history: History, fault: Fault | None, outage: Outage, allowed: fl
         slowest.setdefault(op.node, op)
     steps += [(op, "did not succeed during the outage") for op in [*slowest.values()][:WAITING_SHOWN]]
     context = [(outage.after, "the first operation that succeeded after the outage")] if outage.after else []
-    alike = (op for op in history.client if not outage.only or kind_of(op) == outage.only)
-    context += list_last_answers(history, alike, outage.end_ns)
+    if history is not None:
+        alike = (op for op in history.client if not outage.only or kind_of(op) == outage.only)
+        context += list_last_answers(history, alike, outage.end_ns)
     kind = "outage" if fault else "outage-without-fault"
     return anomaly(kind, None, message, steps, context=context, context_max=OPERATIONS_MAX)

@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from textwrap import shorten
 from typing import Any, cast
 
 from sunder.checkers.observations import find_primaries
@@ -288,7 +287,8 @@ class WitnessText:
             return "answered"  # the table has the answers
         if op.type == "ok" or not op.error or op.process in (NEMESIS, PROBE):
             return result_text(op, self.anomaly.key, self.ids)
-        error = shorten(readable(" ".join(op.error.split())), ERROR_MAX, placeholder=" …")
+        error = readable(" ".join(op.error.split()))
+        error = error if len(error) <= ERROR_MAX else f"{error[: ERROR_MAX - 1]}…"
         outcome = result_text(op, self.anomaly.key, self.ids)
         return f"{outcome if op.error_class in UNANSWERED else outcome.replace(NO_ANSWER, 'error')} ({error})"
 

@@ -98,7 +98,7 @@ def render(
         others = [anomaly for verdict, anomaly in shown[1:] if verdict.fails]
         keep(found := explanation.explain(run, worst[1], lines.lines, evidence, others))
         first = [
-            *(("needs", text) for text in found.needs[:1] if text.startswith("It needs")),
+            *(("needs", text) for text in found.needs[:1] if found.needs_fault),
             *(("clue", text) for text in found.clues[:2]),
         ]
         advice = join(_list_facts(first), advice)

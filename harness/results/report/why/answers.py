@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from sunder.checkers.health.operations import READS
 from sunder.checkers.registers.model import get_written_value
-from sunder.harness.results.report.why.case import Case, Finding
+from sunder.harness.results.report.why.case import Case, Finding, list_values
 from sunder.harness.results.report.why.traffic import REACTION_NS, SEARCHED_MAX, Traffic
 from sunder.harness.results.report.why.values import Pattern
 from sunder.harness.results.wording import clock, duration, items, join_items
@@ -70,7 +70,7 @@ def find_origin(case: Case, op: Operation) -> Origin | None:
     if (answer := traffic.find_answer(op)) is None:
         return None
     origin = Origin(answer, op.invoke.time)
-    written = [op.invoke.value] if op.f not in READS else case.list_written_values(op.key)
+    written = [op.invoke.value] if op.f not in READS else list_values(case.list_writes(op.key))
     while len(origin.relays) < HOPS_MAX and (hop := _find_hop(traffic, op, Pattern(op.key, written), origin)):
         request, reply = hop
         relays = (*origin.relays, case.events[origin.answer].node)

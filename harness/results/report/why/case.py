@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, islice
 
 from sunder.checkers.health.operations import READS
+from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import DATABASES
@@ -111,11 +112,11 @@ class Case:
         own = (each for each in self.faults if not node or node in each.effects)
         return [each for each in own if each.start_ns <= end_ns and _find_end_ns(each, node) >= start_ns]
 
-    def list_written_values(self, key: object, since_ns: int = -NEVER) -> list[int | str]:
-        """Returns the values of the writes to a key that began in or after this time, whatever their outcome."""
-        writes = self.run.history.by_key("put").get(key, ()) if isinstance(key, int | str) else ()
-        values = (o.invoke.value for o in writes if since_ns <= o.invoke.time <= self.end_ns and o.possible)
-        return [*islice((each for each in values if isinstance(each, int | str)), VALUES_MAX)]
+    def list_writes(self, key: object) -> list[Operation]:
+        """Returns the puts, compare-and-sets and deletes of a key that may have taken effect before the witness ends."""
+        kinds = ("put", "cas", "delete") if isinstance(key, int | str) else ()
+        writes = (o for f in kinds for o in self.run.history.by_key(f).get(key, ()))
+        return [o for o in writes if o.invoke.time <= self.end_ns and o.possible]
 
     def is_other_work(self, at: int) -> bool:
         """Whether a message, or the request that it answers, is about one key that the witness does not have."""
@@ -170,6 +171,12 @@ class Case:
             o for o in writes if isinstance(o.invoke.value, int | str) and o.invoke.value not in (shown or ())
         )
         return max(missed, key=lambda o: o.end_ns, default=None)
+
+
+def list_values(writes: Iterable[Operation]) -> list[int | str]:
+    """Returns the values of at most VALUES_MAX writes."""
+    values = map(get_written_value, writes)
+    return [*islice((each for each in values if isinstance(each, int | str)), VALUES_MAX)]
 
 
 def list_lines(events: Sequence[Event], logged: Sequence[Line] = ()) -> list[Line]:

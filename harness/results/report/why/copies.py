@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
 from sunder.harness.results.report.why import answers, crashes, payloads
-from sunder.harness.results.report.why.case import Case, Finding
+from sunder.harness.results.report.why.case import VALUES_MAX, Case, Finding, list_values
 from sunder.harness.results.report.why.traffic import SAMPLE_MAX, SEARCHED_MAX, name_file
 from sunder.harness.results.report.why.values import Pattern
 from sunder.harness.results.wording import clock, count, integer, mapping
@@ -26,7 +26,8 @@ CONTROLS_MIN = 3
 STAGES = {
     "synced": "{} had synced it",
     "written": "{} had written it without a completed sync",
-    "destroyed": "{} had lost it",
+    "replaced": "{} had a value that may have replaced it",
+    "destroyed": "no legible copy was left on {}",
     "nameless": "{} had written it only to a deleted file",
     "received": "{} had only received it",
     "": "no copy was seen on {}",
@@ -48,6 +49,8 @@ class Copy:
     start: int
     end: int
     written: int
+    is_exact: bool
+    """False if the bytes have a value that may have replaced this one."""
     synced_ns: int = NEVER
     can_sync: bool = True
     """False after a failed sync, because no later one repairs that."""
@@ -65,7 +68,7 @@ class Holder:
     unread: dict[str, int] = field(default_factory=dict[str, int])
     """The files that may hide a copy, each with its first such write."""
     legible: set[str] = field(default_factory=set[str])
-    """The files in which the key was seen."""
+    """The files in which the key was seen beside one of its values."""
 
     def holds(self, at: int) -> bool:
         """Whether it has a copy after this event."""
@@ -77,9 +80,16 @@ class Ledger:
 
     def __init__(self, case: Case, write: Operation, end_ns: int, *, decodes: bool) -> None:
         self._traffic, self._events, self._decodings = case.traffic, case.events, SEARCHED_MAX * decodes
-        later = case.list_written_values(write.key, write.end_ns) if write.f == "put" else ()
+        every = case.list_writes(write.key) if write.f == "put" else []
+        rivals = [o for o in every if o.index != write.index and (o.type != "ok" or o.end > write.index)]
+        later = list_values(o for o in rivals if o.index > write.end)
         self._exact = Pattern(write.key, [write.invoke.value])
-        self._pattern = Pattern(write.key, [write.invoke.value, *later])
+        self._later = Pattern(write.key, [write.invoke.value, *later])
+        self._rivals = Pattern(write.key, [write.invoke.value, *list_values(rivals)])
+        """A concurrent write may have replaced this one, but only on a node that had it."""
+        self._known = Pattern(write.key, [write.invoke.value, *list_values(reversed(every))])
+        self.sees_replacement = len(rivals) <= VALUES_MAX and all(o.f != "delete" for o in rivals)
+        """Whether each write that may have replaced this one leaves a value that is looked for."""
         self.holders = {node: Holder() for node in case.traffic.nodes}
         self.period = case.traffic.between(write.invoke.time, end_ns)
         for at in self.period:
@@ -99,7 +109,9 @@ class Ledger:
         """Returns one of STAGES, for the moment of an event."""
         holder, at_ns = self.holders[node], self._events[at].at_ns
         if live := [each for each in holder.copies if each.written <= at < each.destroyed]:
-            return "synced" if any(each.synced_ns <= at_ns for each in live) else "written"
+            if not (exact := [each for each in live if each.is_exact]):
+                return "replaced"
+            return "synced" if any(each.synced_ns <= at_ns for each in exact) else "written"
         if any(each.written <= at for each in holder.copies):
             return "destroyed"
         if holder.nameless is not None and holder.nameless <= at:
@@ -143,20 +155,23 @@ class Ledger:
 
     def _overwrite(self, holder: Holder, own: list[Copy], at: int) -> None:
         event = self._events[at]
-        spans = {(event.offset + start, event.offset + end) for start, end in self._locate(at, self._pattern)}
+        spans = self._locate_in_file(at, self._rivals if holder.copies else self._later)
+        exact = self._locate_in_file(at, self._exact) if spans else spans
         hit = [each for each in own if each.start < event.offset + event.size and event.offset < each.end]
         _destroy([each for each in hit if (each.start, each.end) not in spans], at)
         spans -= {(each.start, each.end) for each in hit}
         if event.target.endswith(UNLINKED):
-            holder.nameless = at if spans and holder.nameless is None else holder.nameless
+            holder.nameless = at if exact and holder.nameless is None else holder.nameless
             return
         synced_ns = event.at_ns if event.kind == "loss" else NEVER
         if len(holder.copies) < COPIES_MAX:
-            holder.copies += (Copy(event.target, *each, at, synced_ns) for each in sorted(spans))
+            holder.copies += (
+                Copy(event.target, *each, at, each in exact, synced_ns) for each in sorted(spans)
+            )
         elif spans:
             holder.unread.setdefault(event.target, at)
         if event.kind == "write":
-            if self._pattern.has_key(event.content):
+            if spans or self._known.locate(event.content):
                 holder.legible.add(event.target)
             is_binary = len(event.content.strip(b"\0")) >= OPAQUE_BYTES_MIN and not payloads.is_text(
                 event.content
@@ -172,6 +187,10 @@ class Ledger:
                 each.path = new + each.path.removeprefix(old)
         if old in holder.unread:
             holder.unread[new] = holder.unread.pop(old)
+
+    def _locate_in_file(self, at: int, pattern: Pattern) -> set[tuple[int, int]]:
+        offset = self._events[at].offset
+        return {(offset + start, offset + end) for start, end in self._locate(at, pattern)}
 
     def _locate(self, at: int, pattern: Pattern) -> list[tuple[int, int]]:
         content = self._events[at].content
@@ -202,7 +221,8 @@ def find(case: Case, answer: Finding) -> Finding:
         if any(each.count_reached(in_files=in_files) >= required for each in chain([ledger], controls)):
             judged = _Copies(case, write, ledger, required)
             return judged.find_in_files(answer) if in_files else judged.find_in_messages(answer)
-    return replace(answer, lacks=[ILLEGIBLE])
+    has_files = any(each.kind == "write" for each in case.events)
+    return replace(answer, lacks=[ILLEGIBLE] if has_files else [])
 
 
 class _Copies:
@@ -232,22 +252,23 @@ class _Copies:
             found = (
                 self._accuse_unlinking() or self._accuse_acknowledgement() or self._describe_answer(answer)
             )
-        elif hiding := self._find_hiding_place(last):
-            doubt = (
-                f"{self._events[last].node} may have moved the value to `{hiding}`, which sunder cannot read."
-            )
+        elif doubt := self._doubt_destruction(last):
             found = replace(answer, lacks=[f"{doubt} So it is unknown whether a copy was destroyed."])
         else:
             found = self._accuse_destruction(last)
         return self._add_copies(found)
 
-    def _find_hiding_place(self, destruction: int) -> str:
-        """Returns the name of an illegible file to which a node may have moved its copy, or ""."""
-        holder = self._ledger.holders[self._events[destruction].node]
-        paths = (
-            path for path, at in holder.unread.items() if at < destruction and path not in holder.legible
-        )
-        return name_file(next(paths, ""))
+    def _doubt_destruction(self, at: int) -> str:
+        """Says why a node may have been right to remove its copy. Returns "" if nothing suggests that."""
+        event = self._events[at]
+        holder = self._ledger.holders[event.node]
+        if hiding := [
+            path for path, first in holder.unread.items() if first < at and path not in holder.legible
+        ]:
+            return f"{event.node} may have moved the value to `{name_file(hiding[0])}`, which sunder cannot read."
+        if event.kind != "loss" and not self._ledger.sees_replacement:
+            return "A delete or another write may have replaced the value."
+        return ""
 
     def _accuse_reader(self, answer: Finding) -> Finding | None:
         """Returns the event in which the node that made the answer had destroyed its own last copy."""
@@ -255,7 +276,7 @@ class _Copies:
         if not (holder and holder.copies):
             return None
         at = max(each.destroyed for each in holder.copies)
-        if self._events[at].kind == "loss" or self._find_hiding_place(at):
+        if self._events[at].kind == "loss" or self._doubt_destruction(at):
             return None
         found = self._accuse_destruction(at)
         shown = [each for each in (*found.events, answer.event) if each is not None]
@@ -304,8 +325,8 @@ class _Copies:
         left = ledger.list_holders(at)
         rest = f"Then only {', '.join(left)} had it" if left else "No copy was left"
         stage = ledger.find_stage(event.node, at - 1)
-        was = "synced" if stage == "synced" else "unsynced"
-        destroyed = f"That destroyed its {was} copy of {self._write}"
+        what = {"synced": "synced copy of", "written": "unsynced copy of"}.get(stage, "later value for")
+        destroyed = f"That destroyed its {what} {self._write}"
         done = f"At {clock(event.at_ns)}, {_describe_destruction(event)}. {destroyed}. {rest}."
         if event.kind == "loss":
             clues = [done, *crashes.describe_disk(case, event.node, event.at_ns, event.at_ns)]
@@ -374,7 +395,7 @@ class _Copies:
             node: start
             for node, holder in self._ledger.holders.items()
             if holder.copies and (start := crashes.find_start(self._case, node, at)) is not None
-            if holder.copies[0].written < start
+            if holder.copies[0].is_exact and holder.copies[0].written < start
         }
         shown = [*answer.events]
         if answer.node in starts:

@@ -104,12 +104,13 @@ def describe_start(case: Case, node: str, at: int) -> Finding:
     losses = [
         each for each in own if events[each].kind == "loss" and down_ns[0] <= events[each].at_ns <= down_ns[1]
     ]
-    damaged = [path for path in reversed(opened) if any(events[each].target == path for each in losses)]
+    lost = {events[each].target for each in losses}
+    damaged = [path for path in reversed(opened) if path in lost]
     del damaged[FILES_MAX:]
     for path in damaged:
         hit = [events[each] for each in losses if events[each].target == path]
-        first, last = min(each.offset for each in hit), max(each.offset + each.size for each in hit)
-        changed = f"{count(last - first, 'byte')} from byte {first:,} on"
+        size, first = sum(each.size for each in hit), min(each.offset for each in hit)
+        changed = f"{count(size, 'byte')}, the first of them byte {first:,}"
         clues.append(f"It had opened `{name_file(path)}`, in which the fault had changed {changed}.")
     clues += describe_disk(case, node, *down_ns)
     earlier = [each for each in reversed(own) if each < exits[-1]]

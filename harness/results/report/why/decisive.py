@@ -49,7 +49,9 @@ def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) 
     answered = (each for each in others if not each.node and each.kind not in outages.KINDS)
     cases = (Case(case.run, each, case.events) for each in islice(answered, OTHERS_MAX))
     findings = [_follow_value(each) for each in cases if each.wrong]
-    earlier = [each for each in findings if each.event is not None and each.at_ns < crash.at_ns]
+    earlier = [
+        each for each in findings if each.event is not None and each.clues and each.at_ns < crash.at_ns
+    ]
     if (first := min(earlier, key=lambda each: each.at_ns, default=None)) is None or first.event is None:
         return crash
     return replace(

@@ -73,7 +73,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     at_ns: int
     """Where and when the decisive event happened. The node is "" if none stands out."""
     end_ns: int
-    """When it comes out."""
+    """When the witness ends."""
     clues: list[str]
     """Facts that no experiment has tested. The first one names the decisive event, if there is one."""
     lacks: list[str]
@@ -84,6 +84,8 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """None until a replay has tried that."""
     needs: list[str]
     """What experiments have shown. Empty without any."""
+    needs_fault: bool
+    """Whether the first of these names a fault that a control has shown to be needed."""
     life: Life | None
     story: list[Row]
     """Empty if the `life` has lanes."""
@@ -117,6 +119,7 @@ def explain(
         moment=moment,
         stacks=taken,
         needs=[each for each in needs.describe(case) if each not in finding.clues] if needs else [],
+        needs_fault=bool(needs and needs.needed),
         life=finding.life and finding.life.select_faults({each.line for each in faults} if needs else None),
         story=[],
         unusual=comparison,

@@ -9,6 +9,7 @@ import re
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from functools import cache, cached_property
 from itertools import islice
 
@@ -48,8 +49,13 @@ class Traffic:
 
     def _describe(self, at: int) -> str:
         event = self.events[at]
-        is_own = (event.is_message or event.kind == "write") and event.content
-        return (self._decode(event.content) if is_own else None) or payloads.describe(event.content)
+        if (event.is_message or event.kind == "write") and event.content:
+            with suppress(
+                Exception
+            ):  # a user's decoder also gets parts of messages, and files that it does not know
+                if text := self._decode(event.content):
+                    return text
+        return payloads.describe(event.content)
 
     def between(self, start_ns: int, end_ns: int) -> range:
         def time(event: Event) -> int:

@@ -26,7 +26,7 @@ class Pattern:
 
     def __init__(self, key: object, values: Iterable[object] = ()) -> None:
         self.key = plain(key).encode(errors="replace")
-        self._any_key = re.compile(re.sub(rb"\d+", lambda _: rb"\d+", re.escape(self.key)))
+        self._any_key = re.compile(re.sub(rb"\d+", lambda _: rb"\d{1,20}", re.escape(self.key)))
         words = sorted({plain(each).encode(errors="replace") for each in values}, key=len, reverse=True)
         self._value = re.compile(b"|".join(map(re.escape, words)) or b"(?!)")
 

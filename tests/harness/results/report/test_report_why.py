@@ -238,6 +238,33 @@ def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool
     assert ("no copy was seen on n2" not in found.clues[1]) == is_copy
 
 
+@pytest.mark.parametrize(
+    ("f", "value", "begin_ms", "snapshot"),
+    [
+        ("cas", [41, 50], 30_000, b'{"k7":50}'),
+        ("put", 50, 1_005, b'{"k7":50}'),
+        ("delete", None, 30_000, b"{}"),
+        ("get", None, 30_000, b"\0\0\0\x02k7\xc0\x29" + bytes(range(1, 30)) * 4),
+    ],
+    ids=["compare-and-set", "concurrent put", "delete", "encoded value"],
+)
+def test_a_compaction_that_may_be_right_is_not_accused(
+    f: str, value: Any, begin_ms: int, snapshot: bytes
+) -> None:
+    other = [
+        Op(2, "invoke", f, "k7", value, node="n1", time=begin_ms * MS),
+        Op(2, "ok", f, "k7", [41] if f == "get" else value, node="n1", time=30_001 * MS),
+    ]
+    history = History(HISTORY.header, sorted([*HISTORY.events, *other], key=lambda op: op.time))
+    compacted = [
+        each
+        for node in ("n1", "n3")
+        for each in (write(31_000, node, "snapshot", snapshot), act(31_001, "unlink", node, "wal"))
+    ]
+    found = explain([*COPIED, *compacted, *GET], msgspec.structs.replace(LOST, witness=(0, 6)), history)
+    assert found.clues[0] == ANSWER and not any("synced it" in each for each in found.clues)
+
+
 def test_a_write_to_a_replaced_file_accuses_the_event_that_replaced_it() -> None:
     events = [*PUT, *GET]
     for node in ("n1", "n3"):
@@ -461,7 +488,7 @@ def test_a_failed_start_belongs_to_its_own_process_and_names_the_damage_of_the_f
     assert explain(events, crash(1_200, "harmless"), History(HISTORY.header, fault)).clues == [
         "n2 exited at 1.012000 s.",
         "Its process had started at 1.010000 s, after power-loss n2 at 1.000000 s.",
-        "It had opened `wal`, in which the fault had changed 20 bytes from byte 512 on.",
+        "It had opened `wal`, in which the fault had changed 20 bytes, the first of them byte 512.",
     ]
 
 
