@@ -43,7 +43,8 @@ def test_explain_shows_the_faults_of_a_jepsen_test(tmp_path: Path) -> None:
     (tmp_path / "history.edn").write_text(
         "".join(f"{{:process {p} :type :{t} :f :{f} :value {v}}}\n" for p, t, f, v in steps)
     )
-    assert "Faults at that time: partition" in printed(["explain", str(tmp_path / "history.edn")], 1).out
+    page = printed(["explain", str(tmp_path / "history.edn")], 1).out
+    assert re.search(r"  partition\n.*put 2 to register → ok\n.*end of partition\n.*get of", page, re.DOTALL)
 
 
 def test_registers_that_guarantee_causality_are_judged_and_reported(tmp_path: Path) -> None:
@@ -102,8 +103,8 @@ def test_a_small_run_names_the_setting_that_it_needs_before_and_after_experiment
     case, database = copy_case(tmp_path), tmp_path / "simdb.py"
     tuned = database.read_text().replace('wrong", "none")', 'wrong", "none", varies=("loses-tail",))')
     database.write_text(tuned.replace('lag", 0)', 'lag", 0, varies=(1,))'))
-    faults = "--faults '[{at: 0.5s, fault: kill, nodes: n1, for: 0.2s}]'"
-    options = "--nodes 3 --rate 20 --time 1s --seed 1 --option defect=loses-tail,lag_ms=1"
+    faults = "--faults '[{at: 0.7s, fault: kill, nodes: n1, for: 0.2s}]'"
+    options = "--nodes 3 --rate 50 --time 1s --seed 1 --option defect=loses-tail,lag_ms=1"
     assert (
         case.judge(f"run --world sim --client simdb.py --workload counter {options} {faults}")["verdict"]
         == "invalid"

@@ -57,7 +57,7 @@ class Story:
         self._case, self._finding, self._traffic, self._events = case, finding, case.traffic, case.events
         self._faults, self._leaders = faults[-FAULTS_MAX:], leaders
         self._places: dict[tuple[int, str, str], int] = {}
-        """The place in the capture of each row that has one."""
+        """The place of each row in the capture, or in the history."""
 
     def list_rows(self, unusual: Container[str], rows_max: int) -> list[Row]:
         """Returns the most telling events in order of time. `unusual` has the templates that only this run has."""
@@ -83,8 +83,14 @@ class Story:
         rows = sorted(chosen.values(), key=self._order)
         return [replace(row, text=shorten(row.text, case.keys, case.values, TEXT_MAX)) for row in rows]
 
+    def _place(self, row: Row, place: int) -> Row:
+        self._places[row.at_ns, row.node, row.text] = place
+        return row
+
     def _order(self, row: Row) -> tuple[int, ...]:
         place = self._places.get((row.at_ns, row.node, row.text), 0)
+        if self._case.run.first_ns == self._case.run.last_ns and not self._events:  # the history has no times
+            return row.at_ns, place
         return row.at_ns, row.node == CLIENTS, row.is_decisive, KINDS.index(row.kind), place
 
     def _list_operations(self) -> Iterator[Row]:
@@ -96,19 +102,22 @@ class Story:
             if o.key is not None and plain(o.key) not in request:
                 request += f" on {plain(o.key)}"
             if o in (self._case.wrong, self._case.write) or o.complete is None:
-                yield Row(o.invoke.time, "witness", CLIENTS, request, o.node or "", client_name(o))
+                row = Row(o.invoke.time, "witness", CLIENTS, request, o.node or "", client_name(o))
+                yield self._place(row, o.index)
             if o.complete is not None:
                 text = f"{request} → {teller.result(o)}"
-                yield Row(o.end_ns, "witness", o.node or "", text, CLIENTS, is_lost=o.type == "info")
+                row = Row(o.end_ns, "witness", o.node or "", text, CLIENTS, is_lost=o.type == "info")
+                yield self._place(row, o.complete.index)
 
     def _list_faults(self) -> Iterator[Row]:
         for each in reversed(self._faults):
             # The node lives until the hold ends.
             held_ns = integer(mapping(each.after).get("held_ns")) if "-at-" in each.fault else 0
             is_held = each.fault.startswith("hold")
-            yield Row(each.start_ns + (0 if is_held else max(0, held_ns or 0)), "fault", "", each.label)
+            at_ns = each.start_ns + (0 if is_held else max(0, held_ns or 0))
+            yield self._place(Row(at_ns, "fault", "", each.label), each.start)
             if each.healed_ns is not None and each.healed_ns <= self._case.end_ns and not each.instant:
-                yield Row(each.healed_ns, "heal", "", f"end of {each.label}")
+                yield self._place(Row(each.healed_ns, "heal", "", f"end of {each.label}"), each.end)
             for node, at_ns in each.earlier_ns.items():
                 if at_ns <= self._case.end_ns:
                     yield Row(at_ns, "heal", "", f"end of {each.label}, only on {node}")
@@ -187,8 +196,7 @@ class Story:
         for at in places:
             row = self._describe_message(at) if self._events[at].is_message else self._describe_act(at)
             remarks = filter(None, (self._finding.remarks.get(at), row.remark))
-            self._places[row.at_ns, row.node, row.text] = at
-            yield replace(row, remark="; ".join(remarks))
+            yield self._place(replace(row, remark="; ".join(remarks)), at)
 
     def _describe_message(self, at: int) -> Row:
         event, text = self._events[at], self._traffic.describe(at)

@@ -645,7 +645,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
         workers: 1
         defaults: {time: 2s, nodes: 3, workload: register}
         parts:
-          - {nemeses: none}
+          - {nemeses: none, seeds: 5}
           - settings:
               - faults: "[{at: 0.2s, fault: partition, between: [[n1], [n2, n3]], for: 1s}, {at: 1.4s, fault: kill, nodes: n2, for: 0.3s}]"
                 options: {r: 1, w: 1}
@@ -655,8 +655,8 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     printed(["campaign", "campaign.yaml"], 1)
     index = (tmp_path / "runs/campaign/index.html").read_text()
     file = tmp_path / "runs/campaign" / re.findall(r'href="([^"]*report.html)"', index)[0]
-    assert re.search(r"compared with 1 green run.*?<code>connection refused</code>", file.read_text())
-    assert any(re.match(r"n\d → n\d \[", row) for row in list_rows(file.read_text()))
+    assert re.search(r"compared with 5 green runs.*?<code>connection refused</code>", file.read_text())
+    assert "The life of k" in file.read_text()
 
     replay = re.findall(r'"command"><code>(.*?)<', index)[0]
     assert re.findall(r"<dt>Repeat the [a-z ]+</dt>.*?<code>(.*?)<", file.read_text()) == [replay]
