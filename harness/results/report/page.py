@@ -294,7 +294,7 @@ def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> li
 
 def _siblings(history: History) -> Markup:
     life = follow_siblings(history)
-    lead = "The reply with the most siblings, and the write that resolved them."
+    lead = "The reply with the most siblings, and the last write that replaced some of them, if any did."
     return titled_section("Siblings", lead, drawing.draw(life)) if life else Markup()
 
 

@@ -90,7 +90,7 @@ def test_the_content_security_policy_allows_only_the_pages_own_code(red: str) ->
     assert "unsafe" not in policy
 
 
-def test_the_witness_names_the_faults_since_a_lost_write() -> None:
+def test_a_fault_that_is_only_near_the_witness_is_no_clue() -> None:
     history = parse(
         """
         nemesis info phase safety
@@ -132,12 +132,8 @@ def test_the_witness_names_the_faults_since_a_lost_write() -> None:
         return rendered(history, sample_runs.results(*verdicts)).text.rpartition("Summary")[0]
 
     text = first_screen(lost)
-    assert "Faults at that time: kill n2, " in text
-    assert "cause" not in text
+    assert "clue" not in text.lower() and "cause" not in text
     assert "1 other anomaly Lost hint: of y" in text
-    # If only operations after the heal prove the anomaly, any earlier fault may be the cause.
-    text = first_screen(Anomaly(kind="phantom", key="x", message="nobody wrote 7", witness=(read,)))
-    assert "faults kill" not in text
 
 
 @pytest.mark.parametrize(("verdict", "said"), [("valid", True), ("unknown", True), ("invalid", False)])

@@ -1,10 +1,12 @@
 """The life of a key in the built-in store: the graph of its versions, the lanes of its replicas, and the decisive step."""
 
 import re
+from pathlib import Path
 
 import msgspec
 import pytest
 import sample_runs
+from commands import python
 from replica_truth import check_bug
 
 from sunder.checkers.running import check_all
@@ -125,3 +127,12 @@ def test_the_store_names_its_messages_and_records() -> None:
 def test_the_decisive_step_is_found_and_the_lanes_agree_with_the_simulator(bug: str, clue: str) -> None:
     told = check_bug(bug, seeds=1)
     assert re.search(clue, told) and "true claims" in told and "false claim" not in told
+
+
+@pytest.mark.slow
+def test_slow_convergence_shows_the_replica_that_came_last(tmp_path: Path) -> None:
+    faults = "[{at: 0.2s, fault: partition, shape: isolate, nodes: n2, for: 1s}]"
+    run = "run --seed 1 --nodes 3 --time 2s --workload register --convergence-max 1ms --faults"
+    assert python("-m", "sunder", *run.split(), faults, at=tmp_path).returncode == 1
+    page = (tmp_path / "runs/latest/why.txt").read_text()
+    assert "The life of k" in page and re.search(r"missing on n\d", page), page

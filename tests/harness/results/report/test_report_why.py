@@ -656,7 +656,7 @@ def test_a_campaign_shows_why_without_further_steps(tmp_path: Path, monkeypatch:
     index = (tmp_path / "runs/campaign/index.html").read_text()
     file = tmp_path / "runs/campaign" / re.findall(r'href="([^"]*report.html)"', index)[0]
     assert re.search(r"compared with 5 green runs.*?<code>connection refused</code>", file.read_text())
-    assert "The life of k" in file.read_text()
+    assert "The life of k" in (file.parent / "why.txt").read_text()
 
     replay = re.findall(r'"command"><code>(.*?)<', index)[0]
     assert re.findall(r"<dt>Repeat the [a-z ]+</dt>.*?<code>(.*?)<", file.read_text()) == [replay]

@@ -11,7 +11,7 @@ from sunder.checkers.verdict import Anomaly, Undecidable
 from sunder.harness.databases.dynamo.backlog import PREFIX
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why.life import graph, mistakes
-from sunder.harness.results.report.why.life.lanes import Lanes, Trail, list_steps, list_values
+from sunder.harness.results.report.why.life.lanes import NODES_MAX, Lanes, Trail, list_steps, list_values
 from sunder.harness.results.report.why.life.losses import find_overwrite
 from sunder.harness.results.report.why.life.picture import Life
 from sunder.harness.results.report.why.life.polls import list_changes
@@ -56,9 +56,8 @@ def follow_failure(
         is_equal = anomaly.kind == "digests-differ" and events and events[0].at_ns < 0
         return None, Mistake([EQUAL]) if is_equal and _has_equal_records(events, proof) else claimed
     faults, lanes, subject = [each for each in run.faults if each.injected], trail.lanes, trail.subject
-    is_whole = (
-        bool(events) and events[0].at_ns < 0 and lanes.known_ns > subject.end_ns and bool(lanes.moments)
-    )
+    has_all_times = bool(events) and events[0].at_ns < 0 and lanes.known_ns > subject.end_ns
+    is_whole = has_all_times and bool(lanes.moments) and len(history.header.nodes) <= NODES_MAX
     mistake = mistakes.find_mistake(trail, faults, violation) if is_whole else None
     for change in (
         op for op in proof[::-1] if op.f in ("add", "remove") and is_whole and subject.write is None

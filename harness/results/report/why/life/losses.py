@@ -90,9 +90,7 @@ def _find_return(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]
             if isinstance(each.step, Started):
                 yield from explain_restart(trail, each, faults, is_owed=False)
             if not trail.list_copies(each.before):  # otherwise, a late message does no harm
-                said = (
-                    f"{tell(trail, each)}. No node had had {old} any more, nor anything that had replaced it."
-                )
+                said = f"{tell(trail, each)}. By then, no node held {old}, or anything that had replaced it."
                 yield Mistake([said], each.place, f"{old} is back")
         was_there = was_there or (trail.has(each.record) and old not in list_values(each.record))
 

@@ -91,7 +91,7 @@ def _find_failed_repair(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
         if found and found.event is None and losses and not list_damages(faults, losses[-1], 0):
             found = Mistake(
                 [
-                    f"{tell(trail, losses[-1])}. It had had {subject.name}, and never got it back.",
+                    f"{tell(trail, losses[-1])}. It had held {subject.name}, and never got it back.",
                     *found.clues,
                 ],
                 losses[-1].place,

@@ -25,7 +25,6 @@ ANSWER_NS = 100_000_000
 WRITE_NS = 3_000_000_000
 """A coordinator has given up a write by this time."""
 SHOWN_MAX = 6
-SAME = "is not among those that differ"
 
 
 @dataclass(frozen=True)
@@ -201,7 +200,7 @@ def _find_exchange(
             f"Anti-entropy between {pair} compared token range {number} in {count(len(ended), 'exchange')} without repairing "
             f"the key. One of the last exchanges ended at {clock(end.event.at_ns)}: {end.event.node} {rows[end.place]}."
         )
-        if isinstance(done := end.message, messages.RootsDone) and _judge_range(done, number) == SAME:
+        if isinstance(done := end.message, messages.RootsDone) and _has_equal_root(done, number):
             said += " So it takes the two Merkle roots for equal, although the records differ."
         yield Mistake([said], end.place, "the exchange ends here", rows)
     else:
@@ -261,10 +260,14 @@ def _find_range(trail: Trail, key: bytes) -> int:
     return token(key) * trail.lanes.token_ranges >> 64
 
 
+def _has_equal_root(answer: messages.RootsDone, number: int) -> bool:
+    return number not in answer.busy and all(each[0] != number for each in answer.differing)
+
+
 def _judge_range(answer: messages.RootsDone, number: int) -> str:
-    if any(each[0] == number for each in answer.differing):
-        return "differs"
-    return "is busy" if number in answer.busy else SAME
+    if _has_equal_root(answer, number):
+        return "is not among those that differ"
+    return "differs" if any(each[0] == number for each in answer.differing) else "is busy"
 
 
 def _get_time(event: Event) -> int:
