@@ -167,7 +167,7 @@ def _describe(anomaly: Anomaly, earlier: list[Operation], later: list[Operation]
     where = "" if anomaly.key is None else f" of {anomaly.key}"
     message = (
         f"Conflicting answers: {first.f}{where} (event {first.index}) {did}, "
-        f"but a later {last.f} (event {last.index}) {then_did}; "
+        f"but a {'later' if first.end < last.index else 'concurrent'} {last.f} (event {last.index}) {then_did}; "
     )
     count = f"{'at least ' if is_cut else ''}{len(later)}"
     if is_tie:

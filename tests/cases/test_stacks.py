@@ -54,7 +54,9 @@ def test_the_stack_needs_a_debugger_and_symbols_and_is_taken_once(tmp_path: Path
     assert "server has no symbols: build it with -g, and do not strip it." in sunder(tmp_path, EXPLAIN)
 
     build(tmp_path, "-g")
-    assert f"Stack of server on n1 at that event:\n    {TRUNCATION}\n" in sunder(tmp_path, EXPLAIN)
+    assert re.search(
+        rf"Stack of server on n1 at \S+ s:\n +{re.escape(TRUNCATION)}\n", sunder(tmp_path, EXPLAIN)
+    )
     again = sunder(tmp_path, EXPLAIN, "--json")
     assert [each["function"] for each in json.loads(again)["stacks"]["frames"]] == ["load", "main"]
     for name in ("why.txt", "report.html"):
@@ -138,7 +140,7 @@ def test_the_stack_in_go_has_the_function_that_destroyed_the_copy(tmp_path: Path
     (tmp_path / "run.yaml").write_text(yaml.safe_dump(recipe["defaults"] | recipe["settings"][0]))
     assert "INVALID" in sunder(tmp_path, "run --plugin sunder.yaml --config run.yaml --seed 2")
     told = sunder(tmp_path, f"{EXPLAIN} --plugin sunder.yaml")
-    assert re.search(r"at that event:\n +Disk.ReplaceLog \(disk.go:135\) ← Raft\.", told)
+    assert re.search(r"at \S+ s:\n +Disk.ReplaceLog \(disk.go:135\) ← Raft\.", told)
 
 
 @pytest.mark.nightly

@@ -91,7 +91,7 @@ def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Pa
     assert "What each replica held of k17" in (tmp_path / "runs/latest/report.html").read_text()
 
     told = python("-m", "sunder", "explain", "runs/latest", "--budget", "0", at=tmp_path).stdout
-    assert re.search(r"(?s)Stack of n1 at that event:\n.*← Exchange\w*\.\w+ \(store/exchange.py:\d+\)", told)
+    assert re.search(r"(?s)Stack of n1 at \S+ s:\n.*← Exchange\w*\.\w+ \(store/exchange.py:\d+\)", told)
     assert len(told.splitlines()) <= 60
     (tmp_path / "script").write_text("up\np key\ncontinue\n")
     done = python("-m", "sunder", "debug", "runs/latest", "--script", "script", at=tmp_path)

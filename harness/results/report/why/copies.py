@@ -7,6 +7,7 @@ may still hold the value if it has written a file that cannot be read.
 
 from __future__ import annotations
 
+import re
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -20,7 +21,7 @@ from sunder.harness.results.wording import clock, count, integer, mapping
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 
-CONTROLS_MAX, CONTROL_NS, COPIES_MAX, OPAQUE_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
+CONTROLS_MAX, CONTROL_NS, COPIES_MAX = 8, 2_000_000_000, 1_000
 CONTROLS_MIN = 3
 """So many other writes must agree to show that a database keeps fewer copies than a majority."""
 STAGES = {
@@ -39,6 +40,8 @@ ILLEGIBLE = (
     "sunder cannot follow the copies of this write, because it finds no values in the nodes' files. They may be "
     "compressed, encrypted, or written through memory. Turn that off, if the database can."
 )
+
+_PLAIN = re.compile(rb"[ -~\t\r\n]*\0*")
 
 
 @dataclass
@@ -65,10 +68,8 @@ class Holder:
     copies: list[Copy] = field(default_factory=list[Copy])
     nameless: int | None = None
     """Its first write of the value to a file that had lost its name. No later process can open that."""
-    unread: dict[str, int] = field(default_factory=dict[str, int])
-    """The files that may hide a copy, each with its first such write."""
-    legible: set[str] = field(default_factory=set[str])
-    """The files in which the key was seen beside one of its values."""
+    unread: dict[str, list[int]] = field(default_factory=dict[str, list[int]])
+    """The writes to each file that are not plain text, or not captured whole. They may hide a copy."""
 
     def holds(self, at: int) -> bool:
         """Whether it has a copy after this event."""
@@ -87,7 +88,6 @@ class Ledger:
         self._later = Pattern(write.key, [write.invoke.value, *later])
         self._rivals = Pattern(write.key, [write.invoke.value, *list_values(rivals)])
         """A concurrent write may have replaced this one, but only on a node that had it."""
-        self._known = Pattern(write.key, [write.invoke.value, *list_values(reversed(every))])
         self.sees_replacement = len(rivals) <= VALUES_MAX and all(o.f != "delete" for o in rivals)
         """Whether each write that may have replaced this one leaves a value that is looked for."""
         self.holders = {node: Holder() for node in case.traffic.nodes}
@@ -164,20 +164,14 @@ class Ledger:
             holder.nameless = at if exact and holder.nameless is None else holder.nameless
             return
         synced_ns = event.at_ns if event.kind == "loss" else NEVER
-        if len(holder.copies) < COPIES_MAX:
+        is_full = len(holder.copies) >= COPIES_MAX
+        if not is_full:
             holder.copies += (
                 Copy(event.target, *each, at, each in exact, synced_ns) for each in sorted(spans)
             )
-        elif spans:
-            holder.unread.setdefault(event.target, at)
-        if event.kind == "write":
-            if spans or self._known.locate(event.content):
-                holder.legible.add(event.target)
-            is_binary = len(event.content.strip(b"\0")) >= OPAQUE_BYTES_MIN and not payloads.is_text(
-                event.content
-            )
-            if event.size > len(event.content) or (is_binary and event.target not in holder.legible):
-                holder.unread.setdefault(event.target, at)
+        is_cut = event.size > len(event.content)
+        if event.kind == "write" and ((is_full and spans) or is_cut or not _PLAIN.fullmatch(event.content)):
+            holder.unread.setdefault(event.target, []).append(at)
 
     def _rename(self, holder: Holder, live: list[Copy], at: int) -> None:
         old, new = self._events[at].content.decode(errors="replace"), self._events[at].target
@@ -229,18 +223,37 @@ class _Copies:
     def __init__(self, case: Case, write: Operation, ledger: Ledger, required: int) -> None:
         self._case, self._events, self._ledger, self._required = case, case.events, ledger, required
         self._write = f"`{case.teller.request(write)}`"
+        keys = dict.fromkeys(o.key for o in (write, *_list_controls(case, write)))
+        self._known = [Pattern(key, list_values([write, *case.list_writes(key)[::-1]])) for key in keys]
         self._acknowledgement = answers.find_origin(case, write)
         self._last = ledger.period.stop - 1 if ledger.period else 0
 
     def find_in_messages(self, answer: Finding) -> Finding:
-        """Without legible files, only one thing is certain: a node that has not received a value has no copy."""
+        """Without legible files, a node surely has no copy only if it has not received the value, or has written nothing."""
         events = self._events
         lacks = [ILLEGIBLE] if any(events[at].kind == "write" for at in self._ledger.period) else []
-        if self._ledger.count_reached(in_files=False) < self._required and (
-            early := self._accuse_acknowledgement()
-        ):
-            return self._add_copies(early)
+        exits = [at for node in self._ledger.holders if (at := self._find_forgetting(node)) is not None]
+        reached = self._ledger.count_reached(in_files=False) - len(exits)
+        if reached < self._required and (early := self._accuse_acknowledgement()):
+            ended = [
+                f"The process of {events[at].node} ended at {clock(events[at].at_ns)}. sunder saw it write no file "
+                "since it had received the value."
+                for at in exits
+            ]
+            return self._add_copies(
+                replace(early, clues=[*early.clues, *ended], events=[*early.events, *exits])
+            )
         return self._add_copies(replace(answer, lacks=lacks))
+
+    def _find_forgetting(self, node: str) -> int | None:
+        """Returns the exit of a process that has received the value, if it has written no file in between."""
+        if (received := self._ledger.holders[node].received) is None:
+            return None
+        events, later = self._events, range(received, self._ledger.period.stop)
+        at = next(
+            (at for at in later if events[at].node == node and events[at].kind in ("write", "exit")), None
+        )
+        return at if at is not None and events[at].kind == "exit" else None
 
     def find_in_files(self, answer: Finding) -> Finding:
         holders = self._ledger.list_holders(self._last)
@@ -262,13 +275,21 @@ class _Copies:
         """Says why a node may have been right to remove its copy. Returns "" if nothing suggests that."""
         event = self._events[at]
         holder = self._ledger.holders[event.node]
-        if hiding := [
-            path for path, first in holder.unread.items() if first < at and path not in holder.legible
-        ]:
-            return f"{event.node} may have moved the value to `{name_file(hiding[0])}`, which sunder cannot read."
+        for path, writes in holder.unread.items():
+            if (earlier := [each for each in writes if each < at]) and not self._is_legible(earlier):
+                return (
+                    f"{event.node} may have moved the value to `{name_file(path)}`, which sunder cannot read."
+                )
         if event.kind != "loss" and not self._ledger.sees_replacement:
             return "A delete or another write may have replaced the value."
         return ""
+
+    def _is_legible(self, writes: Sequence[int]) -> bool:
+        """Whether some writes to a file are whole, and show any key beside one of its values. A key alone is not enough."""
+        events = [self._events[at] for at in writes]
+        if any(each.size > len(each.content) for each in events) or len(events) >= COPIES_MAX:
+            return False
+        return any(self._case.traffic.has_value(at, each) for at in reversed(writes) for each in self._known)
 
     def _accuse_reader(self, answer: Finding) -> Finding | None:
         """Returns the event in which the node that made the answer had destroyed its own last copy."""
@@ -323,7 +344,7 @@ class _Copies:
     def _accuse_destruction(self, at: int) -> Finding:
         case, event, ledger = self._case, self._events[at], self._ledger
         left = ledger.list_holders(at)
-        rest = f"Then only {', '.join(left)} had it" if left else "No copy was left"
+        rest = f"Then only {', '.join(left)} had it" if left else "sunder finds no other copy"
         stage = ledger.find_stage(event.node, at - 1)
         what = {"synced": "synced copy of", "written": "unsynced copy of"}.get(stage, "later value for")
         destroyed = f"That destroyed its {what} {self._write}"

@@ -40,7 +40,10 @@ def find(case: Case) -> Finding:
     if is_starting(case, node, at):
         restart = describe_start(case, node, at)
         found = replace(found, clues=[clue, *restart.clues], events=restart.events)
-    heard = case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:]
+    heard = [
+        *case.traffic.list_requests(node, at_ns)[-1:],
+        *case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:],
+    ]
     return replace(
         found, events=[*found.events, *case.traffic.add_questions(heard), *list_stored(case, node, at)]
     )

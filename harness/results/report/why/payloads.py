@@ -49,10 +49,6 @@ def describe(content: bytes, depth: int = 0) -> str:
     )
 
 
-def is_text(content: bytes) -> bool:
-    return not _BINARY.search(content)
-
-
 def may_have(content: bytes, word: bytes) -> bool:
     """Whether a word may be in the description of some bytes. This is much cheaper than `describe`."""
     return word in content or base64.b64encode(word) in content

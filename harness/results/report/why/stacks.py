@@ -93,7 +93,7 @@ class Stacks(msgspec.Struct, frozen=True):
     def title(self) -> str:
         where = " on ".join(cut(each, NAME_MAX) for each in (self.program, self.moment.node) if each)
         if self.frames or self.library:
-            return f"Stack of {where} at that event"
+            return f"Stack of {where} at {clock(self.moment.at_ns)}"
         return f"Threads of {where} at {clock(self.moment.at_ns)}" if self.groups else "No stack"
 
     def write_lines(self) -> Iterator[str]:

@@ -115,14 +115,15 @@ class Traffic:
         key = Pattern(op.key, [op.invoke.value])
         asked = [at for at in outer if events[at].target == op.node and self.has_key(at, key)]
         routes = {events[at].route for at in [at for at in asked if self.has_value(at, key)] or asked}
+        own = {at for at in outer if (route := events[at].route) and route[::-1] in routes}
         answers = [
-            (bool((route := events[at].route) and route[::-1] in routes), done_ns, at)
+            (at in own, bool(self.describe(at)), done_ns, at)
             for at in outer
             if events[at].node == op.node and (done_ns := events[at].done_ns or NEVER) <= op.end_ns
-            if self.describe(at)
+            if self.describe(at) or (at in own and events[at].content)  # an empty line may be an answer
         ]
         if answers:
-            return max(answers)[2]
+            return max(answers)[-1]
         # A stream may have delivered it before the client looked.
         earlier = reversed(self.between(-NEVER, op.invoke.time)[-SAMPLE_MAX:])
         sent = (
@@ -210,6 +211,12 @@ class Traffic:
                 last_ns = min(last_ns, start_ns)
         found = [at for _, at in arrivals[bisect_left(arrivals, (last_ns, 0)) : end]]
         return [at for at in found[-SEARCHED_MAX:] if self.events[at].kind == "sync" or self.describe(at)]
+
+    def list_requests(self, node: str, at_ns: int) -> list[int]:
+        """Returns the messages of clients that have reached a node just before it acts at this time."""
+        sent = (at for at in self.between(at_ns - REACTION_NS, at_ns) if self.events[at].target == node)
+        outer = (at for at in sent if self.events[at].node not in self.nodes and self.is_payload(at))
+        return [at for at in outer if self.read_arrival_ns(at) <= at_ns]
 
     def list_heard(self, node: str, at_ns: int) -> list[int]:
         """Returns the messages among the last inputs. If the node has waited for a sync, returns those that came before."""

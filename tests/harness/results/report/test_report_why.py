@@ -244,7 +244,7 @@ def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool
         ("cas", [41, 50], 30_000, b'{"k7":50}'),
         ("put", 50, 1_005, b'{"k7":50}'),
         ("delete", None, 30_000, b"{}"),
-        ("get", None, 30_000, b"\0\0\0\x02k7\xc0\x29" + bytes(range(1, 30)) * 4),
+        ("get", None, 30_000, b"REDIS0010 redis-ver 7.0.15\x02k7\xc0\x29"),
     ],
     ids=["compare-and-set", "concurrent put", "delete", "encoded value"],
 )
@@ -263,6 +263,14 @@ def test_a_compaction_that_may_be_right_is_not_accused(
     ]
     found = explain([*COPIED, *compacted, *GET], msgspec.structs.replace(LOST, witness=(0, 6)), history)
     assert found.clues[0] == ANSWER and not any("synced it" in each for each in found.clues)
+
+
+def test_a_value_that_was_only_in_memory_accuses_the_acknowledgement() -> None:
+    put = [PUT[0], send(1_009, "client<n1", b"\n", 1_010), send(1_002, "n1>n3", b"copy k7 41", 1_003)]
+    assert explain([*put, act(2_000, "exit", "n1"), *GET]).clues == [
+        "n1 acknowledged `put 41 to k7` at 1.009000 s. By then, n1, n3 had only received it; no copy was seen on n2.",
+        "The process of n1 ended at 2.000000 s. sunder saw it write no file since it had received the value.",
+    ]
 
 
 def test_a_write_to_a_replaced_file_accuses_the_event_that_replaced_it() -> None:
@@ -453,12 +461,13 @@ def crash(at_ms: int, *trace: str) -> Anomaly:
 def test_a_crash_shows_its_last_input_without_blaming_it() -> None:
     last = [
         send(50_000, "n1>n2", b"beat", 50_001),
+        send(50_000.5, "client>n2", b"put k7 5", 50_001),
         act(50_001, "log", "n2", "", b"gap\n"),
         act(50_001, "exit", "n2"),
     ]
     found = explain(last, crash(50_200, "gap"))
     assert found.clues == ["n2 logged `gap` at 50.001000 s, and exited."]
-    assert [row.text for row in found.story] == ["beat", "gap"]
+    assert [row.text for row in found.story] == ["beat", "put k7 5", "gap"]
 
 
 @pytest.mark.parametrize(("crash_ms", "is_later"), [(70_000, True), (50_000, False)])

@@ -262,7 +262,7 @@ def test_without_a_moment_the_stacks_show_the_thread_that_acknowledges_too_early
     [core] = failed.glob("runs/latest/debug/*/cores/*/core")
     assert b"the store is ready" in core.read_bytes()
     told = sunder("explain runs/latest --plugin tiny_store.py --budget 0", failed, 1)
-    assert re.search(r"at that event:\n +serve.Handler.handle \(server.py:\d+\)\n", told)
+    assert re.search(r"at \S+ s:\n +serve.Handler.handle \(server.py:\d+\)\n", told)
 
 
 @pytest.mark.nightly
