@@ -21,7 +21,7 @@ from sunder.harness.results.wording import clock, count, integer, mapping
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 
-CONTROLS_MAX, CONTROL_NS, COPIES_MAX = 8, 2_000_000_000, 1_000
+CONTROLS_MAX, CONTROL_NS, COPIES_MAX, HIDING_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
 CONTROLS_MIN = 3
 """So many other writes must agree to show that a database keeps fewer copies than a majority."""
 STAGES = {
@@ -61,6 +61,15 @@ class Copy:
 
 
 @dataclass
+class BinaryFile:
+    """A file with writes that are not plain text, or not captured whole. It may hide a copy until it is `removed`."""
+
+    path: str
+    writes: list[int] = field(default_factory=list[int])
+    removed: int = NEVER
+
+
+@dataclass
 class Holder:
     """What one node has seen of a write."""
 
@@ -68,8 +77,12 @@ class Holder:
     copies: list[Copy] = field(default_factory=list[Copy])
     nameless: int | None = None
     """Its first write of the value to a file that had lost its name. No later process can open that."""
-    unread: dict[str, list[int]] = field(default_factory=dict[str, list[int]])
-    """The writes to each file that are not plain text, or not captured whole. They may hide a copy."""
+    binary: dict[str, BinaryFile] = field(default_factory=dict[str, BinaryFile])
+    removed: list[BinaryFile] = field(default_factory=list[BinaryFile])
+
+    def remove(self, path: str, at: int) -> None:
+        if file := self.binary.pop(path, None):
+            self.removed.append(replace(file, removed=at))
 
     def holds(self, at: int) -> bool:
         """Whether it has a copy after this event."""
@@ -141,7 +154,7 @@ class Ledger:
                 _destroy([each for each in own if each.end > event.offset], at)
             case "unlink" if event.done_ns is not None:
                 _destroy(own, at)
-                holder.unread.pop(event.target, None)
+                holder.remove(event.target, at)
             case "rename" if event.done_ns is not None:
                 self._rename(holder, live, at)
             case "sync" if event.done_ns is not None:
@@ -171,7 +184,7 @@ class Ledger:
             )
         is_cut = event.size > len(event.content)
         if event.kind == "write" and ((is_full and spans) or is_cut or not _PLAIN.fullmatch(event.content)):
-            holder.unread.setdefault(event.target, []).append(at)
+            holder.binary.setdefault(event.target, BinaryFile(event.target)).writes.append(at)
 
     def _rename(self, holder: Holder, live: list[Copy], at: int) -> None:
         old, new = self._events[at].content.decode(errors="replace"), self._events[at].target
@@ -179,8 +192,10 @@ class Ledger:
         for each in live:
             if each.path == old or each.path.startswith(f"{old}/"):
                 each.path = new + each.path.removeprefix(old)
-        if old in holder.unread:
-            holder.unread[new] = holder.unread.pop(old)
+        file = holder.binary.pop(old, None)
+        holder.remove(new, at)
+        if file:
+            holder.binary[new] = replace(file, path=new)
 
     def _locate_in_file(self, at: int, pattern: Pattern) -> set[tuple[int, int]]:
         offset = self._events[at].offset
@@ -275,21 +290,21 @@ class _Copies:
         """Says why a node may have been right to remove its copy. Returns "" if nothing suggests that."""
         event = self._events[at]
         holder = self._ledger.holders[event.node]
-        for path, writes in holder.unread.items():
-            if (earlier := [each for each in writes if each < at]) and not self._is_legible(earlier):
-                return (
-                    f"{event.node} may have moved the value to `{name_file(path)}`, which sunder cannot read."
-                )
+        for file in (*holder.binary.values(), *holder.removed):
+            if at < file.removed and self._may_hide([each for each in file.writes if each < at]):
+                return f"{event.node} may have moved the value to `{name_file(file.path)}`, which sunder cannot read."
         if event.kind != "loss" and not self._ledger.sees_replacement:
             return "A delete or another write may have replaced the value."
         return ""
 
-    def _is_legible(self, writes: Sequence[int]) -> bool:
-        """Whether some writes to a file are whole, and show any key beside one of its values. A key alone is not enough."""
-        events = [self._events[at] for at in writes]
-        if any(each.size > len(each.content) for each in events) or len(events) >= COPIES_MAX:
+    def _may_hide(self, writes: Sequence[int]) -> bool:
+        """Whether some writes have room for a copy, but show no key beside one of its values. A key alone is not enough."""
+        events, traffic = [self._events[at] for at in writes], self._case.traffic
+        if len(events) >= COPIES_MAX or any(each.size > len(each.content) for each in events):
+            return True
+        if sum(len(each.content.strip(b"\0")) for each in events) < HIDING_BYTES_MIN:
             return False
-        return any(self._case.traffic.has_value(at, each) for at in reversed(writes) for each in self._known)
+        return not any(traffic.has_value(at, each) for at in reversed(writes) for each in self._known)
 
     def _accuse_reader(self, answer: Finding) -> Finding | None:
         """Returns the event in which the node that made the answer had destroyed its own last copy."""
@@ -344,7 +359,7 @@ class _Copies:
     def _accuse_destruction(self, at: int) -> Finding:
         case, event, ledger = self._case, self._events[at], self._ledger
         left = ledger.list_holders(at)
-        rest = f"Then only {', '.join(left)} had it" if left else "sunder finds no other copy"
+        rest = f"Then only {', '.join(left)} had it" if left else "No legible copy was left"
         stage = ledger.find_stage(event.node, at - 1)
         what = {"synced": "synced copy of", "written": "unsynced copy of"}.get(stage, "later value for")
         destroyed = f"That destroyed its {what} {self._write}"
@@ -449,9 +464,7 @@ class _Copies:
                 )
                 if (end := max(each.destroyed for each in holder.copies)) != NEVER:
                     events.append(end)
-                    remarks[end] = (
-                        "its last legible copy is gone" if holder.unread else "its last copy is gone"
-                    )
+                    remarks[end] = "its last legible copy is gone"
         received = (each.received for each in self._ledger.holders.values() if each.received is not None)
         sent = filter(self._case.traffic.is_between_nodes, received)
         return replace(found, events=[*found.events, *events, *sent], remarks=remarks)

@@ -244,7 +244,7 @@ def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool
         ("cas", [41, 50], 30_000, b'{"k7":50}'),
         ("put", 50, 1_005, b'{"k7":50}'),
         ("delete", None, 30_000, b"{}"),
-        ("get", None, 30_000, b"REDIS0010 redis-ver 7.0.15\x02k7\xc0\x29"),
+        ("get", None, 30_000, b"\x02k7\xc0\x29" * 20),
     ],
     ids=["compare-and-set", "concurrent put", "delete", "encoded value"],
 )
@@ -260,6 +260,11 @@ def test_a_compaction_that_may_be_right_is_not_accused(
         each
         for node in ("n1", "n3")
         for each in (write(31_000, node, "snapshot", snapshot), act(31_001, "unlink", node, "wal"))
+    ]
+    compacted += [  # a later compaction replaces the snapshot
+        each
+        for node in ("n1", "n3")
+        for each in (write(32_000, node, "new", snapshot), act(32_001, "rename", node, "snapshot", b"new"))
     ]
     found = explain([*COPIED, *compacted, *GET], msgspec.structs.replace(LOST, witness=(0, 6)), history)
     assert found.clues[0] == ANSWER and not any("synced it" in each for each in found.clues)
