@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Generator, Iterable
-from contextlib import chdir, contextmanager
+from contextlib import chdir, contextmanager, nullcontext
 from pathlib import Path
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
@@ -29,6 +29,23 @@ DESTRUCTIVE = ("lose-unsynced", "put-back", "damage", "rot")
 
 class JournaledTree(Tree):
     """A tree whose names the kernel changes. It is told about each change afterwards."""
+
+    _before: losses.Before | None = None
+
+    @contextmanager
+    def recording_losses(self) -> Generator[list[losses.Change]]:
+        """Surrounds a fault. Afterwards, the list has what it has changed."""
+        self._before = before = losses.Before(self._files(live=True))
+        changes = list[losses.Change]()
+        try:
+            yield changes
+        finally:
+            self._before = None
+        changes += before.compare(self._files(live=True))
+
+    def _prepare_damage(self, file: File, offset: int, size: int) -> None:
+        if self._before:
+            self._before.save(file, offset, size)
 
     def find_inode(self, number: int) -> Inode | None:
         """Returns the file or folder with this number of the real file system, unless it has been deleted."""
@@ -87,8 +104,11 @@ class Disk:
         self._repeat(self.tree.expire_names, NAMES_EXPIRE_S)
 
     def answer(self, request: DiskRequest) -> DiskAnswer:
-        before = losses.read_files(self._folder) if request.do in DESTRUCTIVE else None
-        with chdir(self._folder), self.changing(*(self._shadows if request.do != "probe" else ())):
+        with (
+            chdir(self._folder),
+            self.changing(*(self._shadows if request.do != "probe" else ())),
+            self.tree.recording_losses() if request.do in DESTRUCTIVE else nullcontext(()) as changes,
+        ):
             answer = self._control.answer(request)
             if request.do == "rot" and request.unreadable:  # a mapping would still read the sector
                 answer.rotten = [
@@ -97,10 +117,9 @@ class Disk:
         capture, now_ns, node = self._scheduler.capture, self._scheduler.now_ns, self._node.name
         for loss in answer.losses:
             capture.note(now_ns, node, f"the disk {loss}", "disk")
-        if before is not None:
-            for name, offset, size, content in losses.compare(before, losses.read_files(self._folder)):
-                path = name_path(f"{self._path}/{name}")
-                capture.add(Event(now_ns, "loss", node, path, content, offset=offset, size=size))
+        for name, offset, size, content in changes:
+            path = name_path(f"{self._path}/{name}")
+            capture.add(Event(now_ns, "loss", node, path, content, offset=offset, size=size))
         return answer
 
     def notice_mapping(self, file: File, *, is_writable: bool) -> None:

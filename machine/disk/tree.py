@@ -287,6 +287,8 @@ class Tree:
             if change.old_attributes is not None:
                 write_attributes(change.inode, change.old_attributes)
         for file, path in {file: path for path, file in self._files(live=False)}.items():
+            for write in file.writes:
+                self._prepare_damage(file, write.offset, max(len(write.old), len(write.new or b""), 1))
             file.lose(draws, path, written_back, lost)
         if (
             self.rules.syncs_on_replace
@@ -354,11 +356,11 @@ class Tree:
                 file.unreadable.add(sector)
             elif not invert:
                 place = f"{path} byte {at}"
-                _flip(file, at, 1, 1 << draws.below(8, "bit", flip))
+                self._flip(file, at, 1, 1 << draws.below(8, "bit", flip))
             elif place in found:
                 continue  # do not choose a sector twice, because inverting it again would restore it
             else:
-                _flip(file, sector * READ_BYTES, READ_BYTES, 0xFF)
+                self._flip(file, sector * READ_BYTES, READ_BYTES, 0xFF)
             found.append(place)
         return found
 
@@ -378,8 +380,9 @@ class Tree:
                 file.truncate(draws.below(file.size, "cut", path))
             elif how == "flip":
                 sector = draws.below(-(-file.size // READ_BYTES), "sector", path)
-                _flip(file, sector * READ_BYTES, READ_BYTES, 0xFF)
+                self._flip(file, sector * READ_BYTES, READ_BYTES, 0xFF)
             elif (old := copy / path).is_file() and not old.is_symlink():
+                self._prepare_damage(file, 0, file.size)
                 file.truncate(0)
                 file.write(0, old.read_bytes())
             else:
@@ -389,6 +392,14 @@ class Tree:
         if how == "delete":
             self._reload()
         return found
+
+    def _flip(self, file: File, start: int, size: int, bits: int) -> None:
+        """Flips the given `bits` in every byte of a range."""
+        self._prepare_damage(file, start, size)
+        os.pwrite(file.fd, bytes(byte ^ bits for byte in os.pread(file.fd, size, start)), start)
+
+    def _prepare_damage(self, file: File, offset: int, size: int) -> None:
+        """Is called before a fault changes these bytes in place, so that a subclass can save them."""
 
     def _files(self, *, live: bool) -> Iterator[tuple[str, File]]:
         folders = [("", self.root)]
@@ -540,11 +551,6 @@ def _build(folder: Folder, target: Folder) -> None:
             _copy_file(inode, name, target)
         else:
             _copy_special(inode, name, target)
-
-
-def _flip(file: File, start: int, size: int, bits: int) -> None:
-    """Flips the given `bits` in every byte of a range."""
-    os.pwrite(file.fd, bytes(byte ^ bits for byte in os.pread(file.fd, size, start)), start)
 
 
 def _copy(source: Folder, target: Folder, links: dict[int, File] | None = None) -> None:
