@@ -32,8 +32,9 @@ Endpoint = tuple[str, Annotated[int, msgspec.Meta(ge=0, le=65_535)]]
 
 
 MessageKind = Literal["tcp", "udp", "FIN", "RST"]
-FileKind = Literal["open", "write", "sync", "truncate", "unlink", "rename", "loss"]
-"""What happens to the file `target`. An `open` is the first one of a process. In a `rename`, `content` is the old path.
+FileKind = Literal["open", "write", "sync", "truncate", "unlink", "rename", "exchange", "link", "loss"]
+"""What happens to the file `target`. An `open` is the first one of a process. In a `rename`, an `exchange` of two
+names and a hard `link`, `content` is the other path. A `sync` without a size covers its whole file, and without a target all.
 A `loss` is the work of a fault: like a write, it replaces some bytes, and those that `content` lacks are gone."""
 WordedKind = Literal["start", "exit", "disk", "stall", "hold", "note"]
 """The world words these events itself, as in `etcd starts`. A `disk` event says what a fault has done to the disk."""
@@ -50,7 +51,7 @@ class Event(msgspec.Struct, array_like=True, gc=False):
     """The receiver of a message, or the path of a file."""
     content: bytes = b""
     done_ns: Time | None = None
-    """When the message arrived, the sync, unlink or rename succeeded, or the hold ended. None if that never happened."""
+    """When the message arrived, the sync or the change of a name succeeded, or the hold ended. None if that never happened."""
     route: tuple[Endpoint, Endpoint] | None = None
     """The addresses and ports of the sender and the receiver, if the world has any."""
     offset: Size = 0

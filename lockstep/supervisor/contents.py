@@ -22,7 +22,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
     spread,
 )
-from sunder.machine.disk.journal import JOURNAL_BYTES_MAX, File, Inode, list_pages
+from sunder.machine.disk.journal import JOURNAL_BYTES_MAX, PAGE_BYTES, File, Inode, list_pages
 
 
 class RegularFiles(OpenFile):
@@ -63,10 +63,9 @@ class RegularFiles(OpenFile):
             self.outputs.notice_write(thread, descriptor, content, at)
             if not flags & os.O_DSYNC:
                 return None
-            fd, at = descriptor.fd, transfer.offset
-            return self._write_synced(
-                thread, descriptor, flags, os.write(fd, content) if at < 0 else os.pwrite(fd, content, at)
-            )
+            fd = descriptor.fd
+            done = os.write(fd, content) if transfer.offset < 0 else os.pwrite(fd, content, transfer.offset)
+            return self._write_synced(thread, descriptor, flags, done, at)
         at = file.size if flags & os.O_APPEND else at
         if not (fitting := self._fit(thread, descriptor, disk, content, at, file.count_allocated(at))):
             return -errno.ENOSPC
@@ -98,31 +97,46 @@ class RegularFiles(OpenFile):
         self,
         thread: Thread,
         key: Key,
-        descriptor: Descriptor | None,
+        through: Descriptor | str,
         pages: range | None = None,
         *,
         is_data_only: bool,
     ) -> Blocking:
-        """Syncs one file or folder through a descriptor or a mapping. Takes 0.2 to 3.2 ms, as on a fast disk.
+        """Syncs one file or folder through a descriptor, or through the mapping of a path. Takes 0.2 to 3.2 ms, as on a fast disk.
 
         `pages` and `is_data_only` are as in `Tree.begin_sync`.
         """
-        path = name_file(descriptor) if descriptor else "a mapped file"
-        event = self._scheduler.capture.add(Event(self._scheduler.now_ns, "sync", thread.node.name, path))
-        if not (result := (yield from self._sync(thread, key, descriptor, pages, is_data_only))):
+        descriptor, path = (None, through) if isinstance(through, str) else (through, name_file(through))
+        event = Event(self._scheduler.now_ns, "sync", thread.node.name, path)
+        if pages:
+            event.offset, event.size = pages.start * PAGE_BYTES, len(pages) * PAGE_BYTES
+        self._scheduler.capture.add(event)
+        if not (result := (yield from self._sync(thread, key, descriptor, path, pages, is_data_only))):
             event.done_ns = self._scheduler.now_ns
         return result
 
+    def sync_all(self, thread: Thread, disk: Disk | None) -> Blocking:
+        """No fault makes this call fail, because it could not report that."""
+        event = self._scheduler.capture.add(Event(self._scheduler.now_ns, "sync", thread.node.name))
+        if disk:
+            yield from disk.sync([*disk.tree.ids.values()], self.draw_sync_ns(thread.node))
+        event.done_ns = self._scheduler.now_ns
+        return 0
+
     def _sync(
-        self, thread: Thread, key: Key, descriptor: Descriptor | None, pages: range | None, is_data_only: bool
+        self,
+        thread: Thread,
+        key: Key,
+        descriptor: Descriptor | None,
+        path: str,
+        pages: range | None,
+        is_data_only: bool,
     ) -> Blocking:
         disk, inode = self.find_journal(key)
         if disk is None or inode is None:
             yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
             return 0
-        if isinstance(inode, File) and disk.fails_sync(
-            inode, name_file(descriptor) if descriptor else "a mapped file"
-        ):
+        if isinstance(inode, File) and disk.fails_sync(inode, path):
             self._unreported |= {
                 (each, key, n) for each in thread.node.processes for n in _list_numbers(each, key)
             }
@@ -147,7 +161,7 @@ class RegularFiles(OpenFile):
         return spread(random, 200 * US, 4) + late_ns
 
     def _write_synced(
-        self, thread: Thread, descriptor: Descriptor, flags: int, done: int, at: int = 0
+        self, thread: Thread, descriptor: Descriptor, flags: int, done: int, at: int
     ) -> Blocking:
         pages, is_data_only = list_pages(at, done), flags & os.O_SYNC != os.O_SYNC
         failed = yield from self.sync(thread, descriptor.key, descriptor, pages, is_data_only=is_data_only)

@@ -25,7 +25,7 @@ from sunder.lockstep.supervisor.futexes import list_shared_mappings
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
-from sunder.lockstep.supervisor.output import name_open
+from sunder.lockstep.supervisor.output import Naming, name_open, name_path
 from sunder.lockstep.supervisor.procfs import ProcFiles
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -109,7 +109,7 @@ class Files:
             raise Missing("O_DIRECT on a host older than Linux 6.6", errno.EINVAL)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             return self._open_nameless(thread)
-        self._regular.outputs.notice_open(thread, path)
+        self._regular.outputs.notice_open(thread, path, lambda: _can_open(thread.node, path, flags))
         if not flags & (os.O_CREAT | os.O_TRUNC):
             source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
             self.opened[thread.node][source] = None
@@ -203,10 +203,13 @@ class Files:
 
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
         origin, path = self._resolve(thread, source, old), self._resolve(thread, target, new)
-        event = self._capture_rename(thread, origin, path)
+        flags = thread.registers[R8] if thread.registers[NUMBER] == Call.renameat2 else 0
+        event = self._capture_naming(
+            thread, "exchange" if flags & RENAME_EXCHANGE else "rename", origin, path
+        )
         failed = self._change_names(thread, origin, path)
         if failed == -errno.EXDEV:
-            failed = self._rename_in_overlay(thread, origin, path)
+            failed = self._rename_in_overlay(thread, origin, path, flags)
         if not failed:
             if event:
                 event.done_ns = event.at_ns
@@ -214,20 +217,21 @@ class Files:
                 self._regular.outputs.notice_rename(thread, fd)
         return failed
 
-    def _capture_rename(self, thread: Thread, old: str, new: str) -> Event | None:
+    def _capture_naming(self, thread: Thread, kind: Naming, old: str, new: str) -> Event | None:
         folder, name = os.path.split(new.rstrip("/"))
         with (
             suppress(OSError),
             _opening(thread.node, old, os.O_PATH | os.O_NOFOLLOW) as moved,
             _opening(thread.node, folder, os.O_PATH) as parent,
         ):
-            return self._regular.outputs.capture_rename(thread, moved, os.path.join(name_open(parent), name))
+            return self._regular.outputs.capture_naming(
+                thread, kind, moved, os.path.join(name_open(parent), name)
+            )
         return None
 
-    def _rename_in_overlay(self, thread: Thread, old: str, new: str) -> int:
+    def _rename_in_overlay(self, thread: Thread, old: str, new: str, flags: int) -> int:
         """An overlay refuses to rename a folder of the host. So this moves its content instead."""
         (here, name), (there, new_name) = (os.path.split(each.rstrip("/")) for each in (old, new))
-        flags = thread.registers[R8] if thread.registers[NUMBER] == Call.renameat2 else 0
         with (
             _opening(thread.node, here, os.O_PATH) as source,
             _opening(thread.node, there, os.O_PATH) as target,
@@ -245,7 +249,12 @@ class Files:
         return self.linkat(thread, AT_FDCWD, old, AT_FDCWD, new)
 
     def linkat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
-        return self._change_names(thread, self._resolve(thread, target, new))
+        path, event = self._resolve(thread, target, new), None
+        with suppress(OSError):  # the kernel reports a wrong source
+            event = self._capture_naming(thread, "link", self._resolve(thread, source, old), path)
+        if not (failed := self._change_names(thread, path)) and event:
+            event.done_ns = event.at_ns
+        return failed
 
     def symlink(self, thread: Thread, content: Address, name: Address) -> int:
         return self.symlinkat(thread, content, AT_FDCWD, name)
@@ -337,9 +346,7 @@ class Files:
         return self._regular.sync(thread, descriptor.key, descriptor, is_data_only=is_data_only)
 
     def sync(self, thread: Thread) -> Outcome:
-        """No fault makes this call fail, because it could not report that."""
-        disk = self.disks.get(thread.node)
-        return disk.sync([*disk.tree.ids.values()], self._regular.draw_sync_ns(thread.node)) if disk else 0
+        return self._regular.sync_all(thread, self.disks.get(thread.node))
 
     def notice_mapping(self, thread: Thread, number: int, *, is_writable: bool) -> None:
         self._notice_mapping(self._descriptors.find(thread, number).key, is_writable=is_writable)
@@ -352,14 +359,17 @@ class Files:
     def msync(self, thread: Thread, address: Address, size: Long, flags: int) -> Blocking:
         if (failed := thread.execute()) or not flags & MS_SYNC:  # the kernel checks the arguments
             return failed
-        for key, pages in _list_mapped(thread.process, address, size):
-            if failed := (yield from self._regular.sync(thread, key, None, pages, is_data_only=True)):
+        for key, pages, link in _list_mapped(thread.process, address, size):
+            path = "a mapped file"
+            with suppress(OSError):
+                path = name_path(os.readlink(link))
+            if failed := (yield from self._regular.sync(thread, key, path, pages, is_data_only=True)):
                 return failed
         return 0
 
     def mprotect(self, thread: Thread, address: Address, size: Long, rights: int) -> None:
         is_relevant = rights & mmap.PROT_WRITE and thread.node in self.disks
-        for key, _ in _list_mapped(thread.process, address, size) if is_relevant else ():
+        for key, _, _ in _list_mapped(thread.process, address, size) if is_relevant else ():
             self._notice_mapping(key, is_writable=True)
 
     # Attributes
@@ -517,10 +527,14 @@ def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:
     return [(accessed, accessed_rest * unit_ns), (modified, modified_rest * unit_ns)]
 
 
-def _list_mapped(process: Process, address: Address, size: int) -> list[tuple[Key, range]]:
-    """Returns the files that have a shared mapping in this range of memory, each with its pages there."""
+def _list_mapped(process: Process, address: Address, size: int) -> list[tuple[Key, range, str]]:
+    """Returns the files that have a shared mapping in this range of memory, each with its pages there and a link to it."""
     return [
-        (key, list_pages(offset + first - start, last - first))
+        (
+            key,
+            list_pages(offset + first - start, last - first),
+            f"/proc/{process.pid}/map_files/{start:x}-{end:x}",
+        )
         for start, end, offset, key in list_shared_mappings(process)
         if (first := max(start, address)) < (last := min(end, address + size))
     ]
@@ -533,6 +547,13 @@ def _opening(node: Node, path: str, flags: int) -> Generator[int]:
         yield fd
     finally:
         os.close(fd)
+
+
+def _can_open(node: Node, path: str, flags: int) -> bool:
+    """Considers only whether the file exists."""
+    if _find_key(node, path):
+        return not (flags & os.O_CREAT and flags & os.O_EXCL)
+    return bool(flags & os.O_CREAT and _find_place(node, path)[0])
 
 
 def _find_place(node: Node, path: str) -> Place:

@@ -22,6 +22,8 @@ from sunder.lockstep.supervisor.descriptors import Descriptor
 from sunder.lockstep.supervisor.scheduler import Job, Node, Process, Scheduler, Thread
 from sunder.machine.logs import BYTES_MAX, HEAD_BYTES, is_log
 
+Naming = Literal["rename", "exchange", "link"]
+
 ONE_OFF_NS = 100_000_000
 """A process writes a file such as a cache or a PID file within this time, and then leaves it alone."""
 MAPPED = re.compile(r"(?m) rw-s [^/\n]+(?!.*/hsperfdata_)(/.+)(?<! \(deleted\))$")
@@ -90,12 +92,12 @@ class Outputs:
         self._keep(thread.node, descriptor, content, offset, is_stderr=is_stderr)
         self._notice_use(thread, self._find(thread.node, descriptor))
 
-    def notice_open(self, thread: Thread, path: str) -> None:
+    def notice_open(self, thread: Thread, path: str, will_succeed: Callable[[], bool]) -> None:
         """Captures the first time that a program opens a file of its data directory."""
         process, machine = thread.process, self.machines.get(thread.node)
         if machine and machine.data and path.startswith(f"{machine.data}/") and process.job.is_program:
             opened = self._opened.setdefault(process, set())
-            if path not in opened:
+            if path not in opened and will_succeed():
                 opened.add(path)
                 self._scheduler.capture.add(
                     Event(self._scheduler.now_ns, "open", thread.node.name, name_path(path))
@@ -116,13 +118,13 @@ class Outputs:
         )
         return self._scheduler.capture.add(event)
 
-    def capture_rename(self, thread: Thread, fd: int, path: str) -> Event | None:
-        """Captures a call that is about to move a file or a folder to a path without links."""
+    def capture_naming(self, thread: Thread, kind: Naming, fd: int, path: str) -> Event | None:
+        """Captures a call that is about to give a file or a folder a new name. `path` has no symbolic links."""
         if thread.node.is_controller:
             return None
         old, size = name_open(fd).encode(), os.fstat(fd).st_size
         return self._scheduler.capture.add(
-            Event(self._scheduler.now_ns, "rename", thread.node.name, name_path(path), old, size=size)
+            Event(self._scheduler.now_ns, kind, thread.node.name, name_path(path), old, size=size)
         )
 
     def notice_rename(self, thread: Thread, fd: int) -> None:

@@ -151,7 +151,7 @@ def _describe(event: Event) -> str:
     actions = {
         "log": "writes the decisive lines to the log",
         "write": f"writes to {target}",
-        "sync": f"syncs {target}",
+        "sync": f"syncs {target or 'all files'}",
         "truncate": f"truncates {target}",
         "unlink": f"removes {target}",
         "rename": f"renames a file to {target}",

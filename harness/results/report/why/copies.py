@@ -79,8 +79,14 @@ class Holder:
     """Its first write of the value to a file that had lost its name. No later process can open that."""
     binary: dict[str, BinaryFile] = field(default_factory=dict[str, BinaryFile])
     removed: list[BinaryFile] = field(default_factory=list[BinaryFile])
+    links: list[set[str]] = field(default_factory=list[set[str]])
+    """The names of each file that has got a hard link. Each name has its own copies."""
+
+    def list_names(self, path: str) -> set[str]:
+        return next((each for each in self.links if path in each), {path})
 
     def remove(self, path: str, at: int) -> None:
+        self.list_names(path).discard(path)
         if file := self.binary.pop(path, None):
             self.removed.append(replace(file, removed=at))
 
@@ -147,26 +153,30 @@ class Ledger:
             return
         live = [each for each in holder.copies if each.destroyed == NEVER]
         own = [each for each in live if each.path == event.target]
+        names = holder.list_names(event.target)
+        linked = [each for each in live if each.path in names]
         match event.kind:
-            case "write" | "loss":
-                self._overwrite(holder, own, at)
+            case "write" | "loss":  # a fault has an event for each name
+                for name in sorted(names) if event.kind == "write" else [event.target]:
+                    self._overwrite(holder, [each for each in live if each.path == name], at, name)
             case "truncate":
-                _destroy([each for each in own if each.end > event.offset], at)
+                _destroy([each for each in linked if each.end > event.offset], at)
             case "unlink" if event.done_ns is not None:
                 _destroy(own, at)
                 holder.remove(event.target, at)
-            case "rename" if event.done_ns is not None:
+            case "rename" | "exchange" if event.done_ns is not None:
                 self._rename(holder, live, at)
+            case "link" if event.done_ns is not None:
+                self._link(holder, live, at)
             case "sync" if event.done_ns is not None:
-                for each in own:
-                    each.synced_ns = min(each.synced_ns, event.done_ns) if each.can_sync else each.synced_ns
+                _sync(linked if event.target else live, event, event.done_ns)
             case "disk":
-                for each in own:
+                for each in linked:
                     each.can_sync = False
             case _:
                 pass
 
-    def _overwrite(self, holder: Holder, own: list[Copy], at: int) -> None:
+    def _overwrite(self, holder: Holder, own: list[Copy], at: int, path: str) -> None:
         event = self._events[at]
         spans = self._locate_in_file(at, self._rivals if holder.copies else self._later)
         exact = self._locate_in_file(at, self._exact) if spans else spans
@@ -179,22 +189,36 @@ class Ledger:
         synced_ns = event.at_ns if event.kind == "loss" else NEVER
         is_full = len(holder.copies) >= COPIES_MAX
         if not is_full:
-            holder.copies += (
-                Copy(event.target, *each, at, each in exact, synced_ns) for each in sorted(spans)
-            )
+            holder.copies += (Copy(path, *each, at, each in exact, synced_ns) for each in sorted(spans))
         is_cut = event.size > len(event.content)
         if event.kind == "write" and ((is_full and spans) or is_cut or not _PLAIN.fullmatch(event.content)):
             holder.binary.setdefault(event.target, BinaryFile(event.target)).writes.append(at)
 
     def _rename(self, holder: Holder, live: list[Copy], at: int) -> None:
         old, new = self._events[at].content.decode(errors="replace"), self._events[at].target
-        _destroy([each for each in live if each.path == new != old], at)
+        moves = {old: new}
+        if self._events[at].kind == "exchange":
+            moves[new] = old
+        elif new != old:
+            _destroy([each for each in live if each.path == new], at)
+            holder.remove(new, at)
+
+        def move(path: str) -> str:
+            moved = (b + path.removeprefix(a) for a, b in moves.items() if f"{path}/".startswith(f"{a}/"))
+            return next(moved, path)
+
         for each in live:
-            if each.path == old or each.path.startswith(f"{old}/"):
-                each.path = new + each.path.removeprefix(old)
-        file = holder.binary.pop(old, None)
-        holder.remove(new, at)
-        if file:
+            each.path = move(each.path)
+        holder.binary = {move(path): replace(file, path=move(path)) for path, file in holder.binary.items()}
+        holder.links = [{*map(move, each)} for each in holder.links if len(each) > 1]
+
+    def _link(self, holder: Holder, live: list[Copy], at: int) -> None:
+        old, new = self._events[at].content.decode(errors="replace"), self._events[at].target
+        names = holder.list_names(old)
+        holder.links = [*(each for each in holder.links[-COPIES_MAX:] if each is not names), names | {new}]
+        if len(holder.copies) < COPIES_MAX:
+            holder.copies += [replace(each, path=new) for each in live if each.path == old]
+        if file := holder.binary.get(old):
             holder.binary[new] = replace(file, path=new)
 
     def _locate_in_file(self, at: int, pattern: Pattern) -> set[tuple[int, int]]:
@@ -468,6 +492,12 @@ class _Copies:
         received = (each.received for each in self._ledger.holders.values() if each.received is not None)
         sent = filter(self._case.traffic.is_between_nodes, received)
         return replace(found, events=[*found.events, *events, *sent], remarks=remarks)
+
+
+def _sync(copies: Sequence[Copy], event: Event, done_ns: int) -> None:
+    for each in copies:
+        if each.can_sync and (not event.size or event.offset <= each.start < event.offset + event.size):
+            each.synced_ns = min(each.synced_ns, done_ns)
 
 
 def _destroy(copies: Sequence[Copy], at: int) -> None:

@@ -16,7 +16,7 @@ START_NS = 10_000_000_000
 """A process that has not answered a client yet counts as starting for this long."""
 ROUNDING_NS = 1_000_000
 FILES_MAX, CHANGES_MAX, INPUTS_MAX = 2, 4, 2
-CHANGES = ("write", "sync", "truncate", "unlink", "rename")
+CHANGES = ("write", "sync", "truncate", "unlink", "rename", "exchange", "link")
 
 
 def find(case: Case) -> Finding:

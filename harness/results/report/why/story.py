@@ -211,7 +211,7 @@ class Story:
 
     def _describe_act(self, at: int) -> Row:
         event = self._events[at]
-        row, file = Row(event.at_ns, "disk", event.node, ""), name_file(event.target)
+        row, file = Row(event.at_ns, "disk", event.node, ""), name_file(event.target) or "all files"
         match event.kind:
             case "write":
                 text, remark = (
@@ -232,10 +232,14 @@ class Story:
                 )
             case "unlink":
                 return replace(row, text=f"deletes {file}")
-            case "rename":
-                return replace(
-                    row, text=f"renames {name_file(event.content.decode(errors='replace'))} to {file}"
-                )
+            case "rename" | "exchange" | "link":
+                words = {
+                    "rename": "renames {} to {}",
+                    "exchange": "exchanges {} with {}",
+                    "link": "links {} to {}",
+                }
+                other = name_file(event.content.decode(errors="replace"))
+                return replace(row, text=words[event.kind].format(other, file))
             case "loss":
                 text = f"loses {count(event.size, 'byte')} of {file}, from byte {event.offset:,} on"
                 return replace(row, text=text, is_lost=True)

@@ -153,6 +153,16 @@ def test_a_missing_sync_is_not_decisive_if_no_copy_is_lost() -> None:
     assert explain([*COPIED[:-2], *store(1_003, "n3", None), *GET]).clues[0] == ANSWER
 
 
+@pytest.mark.parametrize(
+    ("file", "offset", "size", "was"),
+    [("", 0, 0, "synced"), ("wal", 0, 4096, "synced"), ("wal", 4096, 4096, "unsynced")],
+)
+def test_a_sync_may_cover_all_files_or_some_pages(file: str, offset: int, size: int, was: str) -> None:
+    sync = act(1_004, "sync", "n3", file, offset=offset, size=size)
+    found = explain([*COPIED[:-1], sync, act(2_000, "unlink", "n3", "wal"), *GET])
+    assert f"its {was} copy" in found.clues[0]
+
+
 def test_no_later_sync_saves_a_copy_after_a_failed_one() -> None:
     failed = [
         *store(1_003, "n3", None),
@@ -183,6 +193,16 @@ def test_no_later_sync_saves_a_copy_after_a_failed_one() -> None:
             "deleted `old`",
             "deletes old",
         ),
+        (
+            [act(1_500, "link", "n3", "old", b"wal"), act(2_000, "truncate", "n3", "old")],
+            "truncated `old` to 0 bytes",
+            "truncates old",
+        ),
+        (
+            [act(1_500, "exchange", "n3", "wal", b"old"), act(2_000, "unlink", "n3", "old")],
+            "deleted `old`",
+            "deletes old",
+        ),
     ],
 )
 def test_the_event_that_leaves_too_few_copies_is_decisive(
@@ -205,6 +225,8 @@ def test_the_event_that_leaves_too_few_copies_is_decisive(
         [Event(2_000 * MS, "unlink", "n3", "wal")],
         [act(2_000, "unlink", "n3", "wal"), write(2_500, "n3", "wal", b"set k7 41")],
         [write(1_999, "n3", "table", bytes(range(1, 200))), act(2_000, "unlink", "n3", "wal")],
+        [act(1_999, "link", "n3", "old", b"wal"), act(2_000, "unlink", "n3", "wal")],
+        [act(1_999, "exchange", "n3", "wal", b"new"), act(2_000, "unlink", "n3", "wal")],
     ],
     ids=[
         "before-the-cut",
@@ -214,6 +236,8 @@ def test_the_event_that_leaves_too_few_copies_is_decisive(
         "failed",
         "repaired",
         "compressed",
+        "linked",
+        "exchanged",
     ],
 )
 def test_a_copy_that_may_live_on_is_not_called_destroyed(events: list[Event]) -> None:

@@ -150,8 +150,18 @@ def test_the_report_shows_the_write_before_the_power_loss_and_offers_the_traffic
 
 
 DESTROYING = """
-import os, sys
+import ctypes, mmap, os, sys
 os.chdir(sys.argv[1])
+for path, flags in (("missing", os.O_RDONLY), ("missing/file", os.O_CREAT)):
+    try:
+        os.open(path, flags)
+    except FileNotFoundError:
+        pass
+os.pwrite(fd := os.open("x", os.O_RDWR | os.O_CREAT | os.O_DSYNC), b"\\1", 4096)
+mmap.mmap(fd, 4096).flush()
+os.sync()
+os.link("x", "y")
+ctypes.CDLL(None).renameat2(-100, b"x", -100, b"y", 2)
 for name in "abc":
     with open(name, "wb") as file:
         file.write(b"\\1" * 10)
@@ -184,6 +194,16 @@ def test_the_capture_has_each_call_that_destroys_data(place: Path) -> None:
     ]
     assert calls[3].content == f"{DATA}/b".encode()
     assert [each.done_ns is not None for each in calls[3:]] == [True, True, False]
+    others = [each for each in events if each.kind in ("sync", "link", "exchange") and each.done_ns]
+    assert [(each.kind, each.target, each.offset, each.size) for each in others[:5]] == [
+        ("sync", f"{DATA}/x", 4096, 4096),
+        ("sync", f"{DATA}/x", 0, 4096),
+        ("sync", "", 0, 0),
+        ("link", f"{DATA}/y", 0, 4097),
+        ("exchange", f"{DATA}/y", 0, 4097),
+    ]
+    opened = [each.target for each in events if each.kind == "open"]
+    assert f"{DATA}/x" in opened and not any("missing" in each for each in opened)
 
 
 @pytest.mark.slow
