@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import re
 import shutil
+import sys
 import time
+import traceback
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -22,10 +23,12 @@ from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import name_run
 from sunder.harness.campaign.records import Recheck, SmallRun
+from sunder.harness.common import screen
+from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.judging.failure import Failure, list_failures
-from sunder.harness.judging.resource_limits import at_most
+from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.reproduce import emitting, explaining, inputs, shrinking
 from sunder.harness.reproduce.attempts import RED, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
@@ -122,9 +125,19 @@ class Shrink(Task, frozen=True, kw_only=True):
 
 def _explain(folder: Path, own: Mapping[str, Any], seconds: float) -> tuple[str, list[str]]:
     """Returns the decisive sentence of a small run, and the top of its stack. A failure here must not cost the small run."""
-    if seconds > 0:
-        with suppress(Exception, KeyboardInterrupt), at_most(seconds):
-            return explaining.summarize(inputs.read(folder), own)
+    try:
+        if seconds > 0:
+            with at_most(seconds):
+                return explaining.summarize(inputs.read(folder), own)
+    except KeyboardInterrupt as stop:  # a run may turn TimeIsUp into Stopped
+        if not (isinstance(stop, TimeIsUp) or isinstance(stop.__context__, TimeIsUp)):
+            raise
+    except (UsageError, MachineProblem, OSError) as problem:
+        screen.note(f"{folder} has no stack: {problem}")
+    except Exception:
+        screen.lines(
+            f"{traceback.format_exc()}{folder} has no stack, because of this bug in sunder", sys.stderr
+        )
     return "", []
 
 
