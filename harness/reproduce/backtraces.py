@@ -10,10 +10,11 @@ from typing import NamedTuple
 from sunder.harness.common.errors import UsageError
 from sunder.harness.reproduce import debuggers
 from sunder.harness.reproduce.debuggers import Language
-from sunder.harness.results.report.why.stacks import LOCK, Frame, Thread
+from sunder.harness.results.report.why.stacks import Frame, Thread
 from sunder.lockstep import Program, ThreadIds
 from sunder.machine.failpoints.functions import find_own_publishers, shorten_go_name
 
+LOCK = "waits for a lock"
 WAITS = {
     "waits forever": r"runtime\.block$",
     "waits for a condition": r"sync\.Cond\.|pthread_cond|[Cc]ondvar|condition_variable|(Object|Condition)\.wait|ConditionObject",
@@ -80,16 +81,17 @@ def _fold(thread: _Parsed) -> Thread:
     library = [frame for frame, _ in thread.frames[:depth]]
     own = tuple(frame for frame, is_own in thread.frames if is_own)
     shown = tuple(each for each in library if not _GO_RUNTIME.match(each.function))
-    return Thread(own, shown, _describe_state([each.function for each in library]), thread.is_cause)
-
-
-def _describe_state(functions: Sequence[str]) -> str:
-    """`functions` are the libraries that a thread has called. The outermost one is named, unless the wait says it all."""
-    if not functions:
-        return ""
+    functions = [each.function for each in library]
     wait = next(
         (name for name, pattern in WAITS.items() if any(re.search(pattern, f) for f in functions)), ""
     )
+    return Thread(own, shown, _describe_state(wait, functions), thread.is_cause, waits_for_lock=wait == LOCK)
+
+
+def _describe_state(wait: str, functions: Sequence[str]) -> str:
+    """`functions` are the libraries that a thread has called. The outermost one is named, unless the wait says it all."""
+    if not functions:
+        return ""
     if wait and (re.search(WAITS[wait], functions[-1]) or _GO_RUNTIME.match(functions[-1])):
         return wait
     return f"{wait} in {functions[-1]}".lstrip()
@@ -137,6 +139,7 @@ def _remove_generics(function: str) -> str:
     >>> _remove_generics("db::Log<std::vector<int> >::sync(int)"), _remove_generics("<db::Log as Drop>::drop")
     ('db::Log::sync', '<db::Log as Drop>::drop')
     """
+    function = function.replace(" -> ", " ")  # in Rust, the type of a function may be an argument
     while (shorter := re.sub(r"(?<=[\w}])<[^<>]*>|(?<=\w)\([^()]*\)( const)?$", "", function)) != function:
         function = shorter
     return function

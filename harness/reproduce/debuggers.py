@@ -32,7 +32,7 @@ TOOLS: dict[Language, str] = {"Go": "dlv", "Java": "jhsdb", "Python": "py-spy", 
 
 LLDB_SERVER = '#!/bin/sh\necho "$2" > "$0.new" && mv "$0.new" "$0.port"\nexec sleep 30\n'
 """dlv talks only to a server that it has started itself. This one just tells sunder the port that dlv is going to call."""
-POLL_SECONDS, FRAMES_MAX = 0.05, 64
+POLL_SECONDS, READ_SECONDS_MAX, FRAMES_MAX = 0.05, 120, 64
 GDB_SETTINGS = ("set debug-file-directory", "set debuginfod enabled off", "set filename-display absolute")
 """With the debug files of the host, the frames of libc would look like those of the program."""
 PLAIN = {"TERM": "dumb"}
@@ -94,6 +94,7 @@ def read_stacks(program: Program, folder: Path) -> str:
         "dlv": ["--allow-non-terminal-interactive"],
         "gdb": [
             "-q",
+            "-nx",
             "-batch",
             *(word for each in GDB_SETTINGS for word in ("-iex", each)),
             "-ex",
@@ -102,15 +103,21 @@ def read_stacks(program: Program, folder: Path) -> str:
         "py-spy": ["--full-filenames"],
     }
     command = [find_tool(tool), *words, *more.get(tool, ())]
-    done = subprocess.run(
-        command,
-        input=f"goroutines -t {FRAMES_MAX}\n",
-        capture_output=True,
-        text=True,
-        errors="replace",
-        check=False,
-        env=os.environ | PLAIN,
-    )
+    try:
+        done = subprocess.run(
+            command,
+            input=f"goroutines -t {FRAMES_MAX}\n",
+            capture_output=True,
+            text=True,
+            errors="replace",
+            check=False,
+            env=os.environ | PLAIN,
+            timeout=READ_SECONDS_MAX,
+        )
+    except subprocess.TimeoutExpired:
+        raise UsageError(
+            f"{tool} has not read the stacks within {READ_SECONDS_MAX} s: `sunder debug --core` saves the dump for it"
+        ) from None
     if done.returncode:
         reason = (done.stderr.strip().splitlines() or ["no message"])[0]
         raise UsageError(

@@ -17,7 +17,7 @@ FRAMES_MAX, FUNCTIONS_MAX, GROUPS_MAX, COMMON_GROUPS = 12, 16, 11, 3
 STACK_LINES_MAX, WIDTH, NAME_MAX = 6, 140, 60
 """With these limits, the text has at most 14 lines."""
 
-LOCK, ARROW = "waits for a lock", " \N{LEFTWARDS ARROW} "
+ARROW = " \N{LEFTWARDS ARROW} "
 ONLY_LIBRARIES = (
     "It has only libraries: the database's own code has already returned, or runs in another thread."
 )
@@ -62,6 +62,7 @@ class Thread(NamedTuple):
     state: str = ""
     """Such as `waits for a lock`."""
     is_cause: bool = False
+    waits_for_lock: bool = False
 
 
 class Group(msgspec.Struct, frozen=True):
@@ -70,6 +71,7 @@ class Group(msgspec.Struct, frozen=True):
     count: Number
     state: str
     frames: Frames
+    waits_for_lock: bool = False
 
 
 class Stacks(msgspec.Struct, frozen=True):
@@ -85,7 +87,7 @@ class Stacks(msgspec.Struct, frozen=True):
     omitted: Number = 0
     """How many more threads are in the database's own code."""
     lacks: str = ""
-    """Says what is missing, and what to do."""
+    """Says what is missing, and what to do. A command has a line of its own."""
     may_improve: bool = False
     """Whether another replay may show more, for example after a debugger was installed."""
 
@@ -115,8 +117,7 @@ class Stacks(msgspec.Struct, frozen=True):
                 yield from _chain(each.frames, 1, f"{each.count:>4,} x {state}")
         if self.omitted:
             yield f"and {count(self.omitted, 'more thread')} in its own code: `sunder debug --stacks` prints all"
-        if self.lacks:
-            yield cut(self.lacks, 3 * WIDTH)
+        yield from (cut(each, 3 * WIDTH) for each in self.lacks.splitlines()[:2])
 
 
 def _chain(frames: Sequence[Frame], lines_max: int, prefix: str = "") -> list[str]:
@@ -144,8 +145,8 @@ def summarize(
 ) -> Stacks:
     """Keeps the stack of the thread that causes the event. Without an event, it groups those in the database's own code."""
     if moment.event is None:
-        counts = Counter((each.state, _trim(each.own)) for each in threads if each.own)
-        groups = _choose([Group(n, state, frames) for (state, frames), n in counts.most_common()])
+        counts = Counter((each.state, _trim(each.own), each.waits_for_lock) for each in threads if each.own)
+        groups = _choose([Group(n, *alike) for alike, n in counts.most_common()])
         lacks = "" if groups else f"No thread of {moment.node} was in the database's own code."
         omitted = counts.total() - sum(each.count for each in groups)
         return Stacks(moment, program, groups=groups, omitted=omitted, lacks=lacks)
@@ -162,12 +163,12 @@ def _choose(groups: Sequence[Group]) -> list[Group]:
 
     The holder of a lock often runs a function in which others wait for it, and an idle loop has few frames.
     """
-    contested = {each.frames[0].function for each in groups if each.state.startswith(LOCK)}
+    contested = {each.frames[0].function for each in groups if each.waits_for_lock}
     common = [each for each in groups[:COMMON_GROUPS] if each.count > 1]
 
     def rank(group: Group) -> tuple[bool, bool, int]:
         is_near = any(each.function in contested for each in group.frames)
-        return not is_near, group.state.startswith(LOCK), -len(group.frames)
+        return not is_near, group.waits_for_lock, -len(group.frames)
 
     return [*common, *sorted(groups[len(common) :], key=rank)][:GROUPS_MAX]
 
