@@ -123,9 +123,9 @@ class _Taken(BaseException):
     """Ends a replay that has given its stacks."""
 
 
-def take_stacks(source: Input, settings: Settings, moment: Moment, events: Sequence[Event]) -> Stacks:
+def take_stacks(source: Input, test: Test, moment: Moment, events: Sequence[Event]) -> Stacks:
     """Replays a run once. If that gives no stack, the result says why. Raises UsageError if the run cannot be repeated."""
-    test, found = prepare(source, settings), Stacks(moment, lacks=NO_THREAD)
+    found = Stacks(moment, lacks=NO_THREAD)
     if moment.node not in (*test.nodes, *test.supporting_nodes):
         raise UsageError(f"{printable(moment.node)} is no node of this run")
     recent: int | None = None

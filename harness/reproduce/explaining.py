@@ -6,13 +6,14 @@ from typing import Any
 
 import msgspec
 
+from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce import debugging, inputs
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import recording, run_folder
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import decisive, explanation, stacks
-from sunder.harness.results.report.why.case import Case
+from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.shrunk_runs import choose_anomaly
 from sunder.history.capture import Event
@@ -23,25 +24,28 @@ SUMMARY_LINES = 4
 
 def find_decisive(source: Input, events: Sequence[Event]) -> Moment | None:
     """Returns the decisive moment of the failure that a run stands for. Its node is "" if none stands out."""
-    if not (case := _open_case(source, events)):
+    if not (examined := _examine(source, events)):
         return None
-    finding = decisive.find(case)
+    case, finding = examined
     return explanation.find_moment(case, finding) or Moment(finding.node, finding.at_ns)
 
 
-def _open_case(source: Input, events: Sequence[Event]) -> Case | None:
+def _examine(source: Input, events: Sequence[Event]) -> tuple[Case, Finding] | None:
     history, checks = source.read_history(), source.result.checks if source.result else ()
     found = [(v.checker, each) for v in checks if v.fails for each in v.anomalies]
     if not (history and found):
         return None
-    anomaly = found[choose_anomaly(source.settings.system, source.environment, found)][1]
-    return Case(RunData(history, [anomaly]), anomaly, events)
+    anomaly = found.pop(choose_anomaly(source.settings.system, source.environment, found))[1]
+    others = [each for _, each in found]
+    # Only a run on real nodes has polls, and it cannot be replayed.
+    return decisive.examine(RunData(history, [anomaly, *others]), anomaly, others, events, polls=(), lines=())
 
 
-def take_stacks(source: Input, own: Mapping[str, Any], moment: Moment, events: Sequence[Event]) -> Stacks:
-    """Replays a run with the user's `own` settings. Raises UsageError if it cannot be repeated."""
+def prepare_replay(source: Input, own: Mapping[str, Any]) -> tuple[Input, Test]:
+    """Adds the user's `own` settings to a run, and builds its test. Raises UsageError if it cannot be repeated."""
     settings = inputs.settings_in(source, source.settings.world, own)
-    return debugging.take_stacks(inputs.retune(source, own), settings, moment, events)
+    source = inputs.retune(source, own)
+    return source, debugging.prepare(source, settings)
 
 
 def save_stacks(folder: Path, new: Stacks) -> None:
@@ -56,10 +60,11 @@ def summarize(source: Input, own: Mapping[str, Any]) -> tuple[str, list[str]]:
     Raises UsageError if the run cannot be repeated, and OSError if its folder cannot be written.
     """
     assert source.folder is not None, source
-    case = _open_case(source, events := debugging.read_events(source))
-    if not (case and (moment := explanation.find_moment(case, finding := decisive.find(case)))):
+    examined = _examine(source, events := debugging.read_events(source))
+    if not (examined and (moment := explanation.find_moment(*examined))):
         return "", []
-    save_stacks(source.folder, taken := take_stacks(source, own, moment, events))
+    case, finding = examined
+    save_stacks(source.folder, taken := debugging.take_stacks(*prepare_replay(source, own), moment, events))
     recording.renew_report(run_folder.read_run(source.folder), case.run.history)
     lines = [*taken.write_lines()][:SUMMARY_LINES] if taken.frames or taken.groups else []
     return next(iter(finding.clues), ""), lines

@@ -1,10 +1,12 @@
 """The commands that lead from a failed run to a regression test."""
 
+import os
 import re
 import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -14,6 +16,7 @@ from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder
+from sunder.harness.results.shrunk_runs import choose_anomaly
 from sunder.harness.results.wording import clock
 
 REGRESSIONS = "tests/regressions"
@@ -46,31 +49,63 @@ def after_failure(folder: object, settings: Settings, environment: Mapping[str, 
     return {name: Step(_PURPOSES[name], commands[name]) for name in (first, *_PURPOSES) if name in commands}
 
 
-def look_closer(
-    run: run_folder.SavedRun, node: str, at_ns: int, losses: Sequence[tuple[str, int]]
-) -> list[Step]:
-    """Returns the commands that look at a node from this time on, at the first of the disks' losses, and at all traffic."""
-    folder, settings, steps = run.folder, run.settings, list[Step]()
-    if find_world(settings.world).has_debugger and node:
-        debug = dict(next_commands(folder, settings))["replay"].replace("sunder replay", "sunder debug", 1)
-        debug += loading(run.plugins)
+class Focus(NamedTuple):
+    """What an explanation has found out about the anomaly with this message."""
 
-        def moment(node: str, at_ns: int) -> str:
-            return shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
+    message: str
+    node: str
+    begin_ns: int
+    """Shortly before the decisive event."""
+    decisive_ns: int
+    losses: Sequence[tuple[str, int]]
+    """Where and when disks have lost something."""
 
+
+def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
+    """Returns the commands that look at the decisive node, at the first of the disks' losses, and at all traffic."""
+    folder, world, node, steps = run.folder, find_world(run.settings.world), focus.node, list[Step]()
+    debug = dict(next_commands(folder, run.settings))["replay"].replace("sunder replay", "sunder debug", 1)
+    debug += loading(run.plugins)
+
+    def debug_at(node: str, at_ns: int) -> str:
+        return f"{debug} " + shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
+
+    if node and (world.has_debugger or world.simulated) and _is_default(run, focus.message):
         steps.append(Step("Stop at the decisive moment", debug))
-        steps.append(
-            Step(f"Set breakpoints on {node} before it goes wrong", f"{debug} {moment(node, at_ns)}")
-        )
-        for place, lost_ns in losses[:1]:
+    elif node and world.has_debugger:
+        steps.append(Step("Stop just before the decisive moment", debug_at(node, focus.decisive_ns)))
+    if node and world.has_debugger:
+        steps.append(Step(f"Set breakpoints on {node} before it goes wrong", debug_at(node, focus.begin_ns)))
+        for place, lost_ns in focus.losses[:1]:
             for word, ns in (("before", lost_ns), ("after", lost_ns + 1_000)):
                 steps.append(
-                    Step(f"Copy the files of {place} {word} its loss", f"{debug} {moment(place, ns)} --files")
+                    Step(f"Copy the files of {place} {word} its loss", f"{debug_at(place, ns)} --files")
                 )
     if (folder / run_files.CAPTURE).is_file():
         command = f"sunder report {shlex.quote(str(folder))} --pcap traffic.pcap"
         steps.append(Step("Get all messages as a file for Wireshark", command))
     return steps
+
+
+def _is_default(run: run_folder.SavedRun, message: str) -> bool:
+    """Whether `sunder debug` chooses the anomaly with this message."""
+    checks = run.result.checks if run.result else ()
+    found = [(v.checker, each) for v in checks if v.fails for each in v.anomalies]
+    return (
+        bool(found)
+        and found[choose_anomaly(run.settings.system, run.environment, found)][1].message == message
+    )
+
+
+def complete_explain(run: run_folder.SavedRun) -> str:
+    """Returns `sunder explain` with the plugins and settings that only the user may add. Returns "" if none is missing."""
+    missing, project = loading(run.plugins), plugins.find_file()
+    is_unused = project and not plugins.is_trusted(project) and not plugins.words()
+    if is_unused and plugins.FILE in (Path(each).name for each in run.plugins):
+        missing += f" --plugin {shlex.quote(os.path.relpath(str(project)))}"
+    if not (missing or run.settings.withheld):
+        return ""
+    return dict(next_commands(run.folder, run.settings))["explain"] + missing
 
 
 def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str]]:

@@ -41,12 +41,14 @@ from sunder.history import capture
 from sunder.history.blocks import compress
 from sunder.history.history import History
 from sunder.history.limits import printable
+from sunder.history.op import OWN_SYSTEMS
 from sunder.history.stream import has_operations
 from sunder.nemeses import schedule as schedules
 
-NO_STACK = (
-    "Runs {} do not repeat exactly, so they have no stack: "
-    "find the failure with `sunder replay RUN --world lockstep`, and explain that run."
+NO_STACK = "Runs {} do not repeat exactly, so they have no stack."
+IN_SIMULATOR = "If `sunder replay RUN --world sim` finds the failure, explain that run."
+IN_LOCKSTEP = (
+    "If lockstep can run this database, try `sunder replay RUN --world lockstep`, and explain that run."
 )
 
 
@@ -315,7 +317,6 @@ def renew_report(run: run_folder.SavedRun, history: History, file: Path | None =
 
 def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
     """Reads what a run folder has to explain its failure. A damaged file counts as missing."""
-    world = find_world(run.settings.world)
     return explanation.Evidence(
         capture.read(run.folder / run_files.CAPTURE),
         unusual.read(run.folder),
@@ -324,8 +325,18 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
         partial(next_steps.look_closer, run),
         polls=capture.read(run.folder / run_files.CHANGES),
         stacks=stacks.read(run.folder),
-        no_stack="" if world.deterministic else NO_STACK.format(world.where),
+        no_stack=_describe_no_stack(run.settings),
     )
+
+
+def _describe_no_stack(settings: Settings) -> str:
+    """Only a run shows whether lockstep can run a database. It cannot stand in for the user's own hosts."""
+    if (world := find_world(settings.world)).deterministic:
+        return ""
+    lacks = NO_STACK.format(world.where)
+    if settings.system in OWN_SYSTEMS:
+        return f"{lacks} {IN_SIMULATOR}"
+    return f"{lacks} {IN_LOCKSTEP}" if find_world("lockstep").confirmed_in == settings.world else lacks
 
 
 def _join(*lines: str) -> str:

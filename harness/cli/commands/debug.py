@@ -70,10 +70,9 @@ def debug(
     session = debuggers.plan_session(script, listen, debugger)
     source = inputs.read(path)
     replaying.check_finished(source)
-    settings = inputs.settings_in(source, source.settings.world, own)
-    test = debugging.prepare(source := inputs.retune(source, own), settings)
-    if settings.planted_bug is not None and apply.current() is None:
-        return running.repeat_with_bug(settings.planted_bug, reads_terminal=sys.stdin.isatty())
+    source, test = explaining.prepare_replay(source, own)
+    if source.settings.planted_bug is not None and apply.current() is None:
+        return running.repeat_with_bug(source.settings.planted_bug, reads_terminal=sys.stdin.isatty())
     events = debugging.read_events(source)
     chosen = debugging.choose_moment(source, test, moment, lambda: explaining.find_decisive(source, events))
     note_changes(source)

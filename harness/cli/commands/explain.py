@@ -37,7 +37,7 @@ from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
-from sunder.harness.results import recording, run_folder, shrunk_runs
+from sunder.harness.results import next_steps, recording, run_folder, shrunk_runs
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import explanation
 from sunder.harness.results.report.why.explanation import Evidence, Explanation
@@ -48,7 +48,7 @@ from sunder.harness.results.wording import clock, count
 from sunder.history.history import History
 
 OTHERS_MAX = 2
-BUDGET, SIMULATION_SECONDS = "4m", 240
+BUDGET, STACK_SECONDS = "4m", 240
 
 UNASKED = "A capsule or an interrupted run is repeated only if you ask for it: add `--budget 1m`."
 
@@ -224,19 +224,26 @@ def _may_run_unasked(saved: SavedRun) -> bool:
 def _add_stacks(
     saved: SavedRun, evidence: Evidence, moment: Moment, own: dict[str, Any], allowed: ResourceLimits
 ) -> Evidence:
-    from sunder.harness.reproduce import explaining, inputs
+    from sunder.harness.reproduce import debugging, explaining, inputs
 
-    screen.note(f"replaying up to {clock(moment.at_ns)} for the stack; Ctrl-C shows the page without it")
+    test = None
     try:
         source = inputs.read(saved.folder, allowed)
-        with _confining(saved, allowed, SIMULATION_SECONDS):
-            new = explaining.take_stacks(source, own, moment, evidence.events)
+        with _confining(saved, allowed, None), at_most(STACK_SECONDS):
+            source, test = explaining.prepare_replay(source, own)
+            screen.note(
+                f"replaying up to {clock(moment.at_ns)} for the stack; Ctrl-C shows the page without it"
+            )
+            new = debugging.take_stacks(source, test, moment, evidence.events)
         with _saving(saved):
             explaining.save_stacks(saved.folder, new)
     except (UsageError, MachineProblem) as problem:
-        new = Stacks(moment, lacks=f"The run could not be repeated: {str(problem).rstrip('.')}.")
+        lacks = f"The run could not be repeated: {' '.join(str(problem).split()).rstrip('.')}."
+        if test is None and (command := next_steps.complete_explain(saved)):
+            lacks += f"\nThen run: {command}"
+        new = Stacks(moment, lacks=lacks)
     except TimeIsUp:
-        new = Stacks(moment, lacks="The replay takes too long: `sunder debug --stacks` has no time limit.")
+        new = Stacks(moment, lacks="The replay takes too long: `sunder debug --stacks` waits for it.")
     return dataclasses.replace(evidence, stacks=[new])
 
 
@@ -260,7 +267,7 @@ def _add_needs(
 
 
 @contextmanager
-def _confining(saved: SavedRun, allowed: ResourceLimits, seconds: float) -> Generator[None]:
+def _confining(saved: SavedRun, allowed: ResourceLimits, seconds: float | None) -> Generator[None]:
     """The simulator runs in this process, so a stranger's schedule must not take all its memory or time."""
     is_simulated = find_world(saved.settings.world).simulated
     with allowed.memory() if is_simulated else nullcontext(), at_most(seconds if is_simulated else None):

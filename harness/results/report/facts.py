@@ -18,7 +18,6 @@ from sunder.harness.results import tally
 from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import decisive
-from sunder.harness.results.report.why.case import Case
 from sunder.harness.results.wording import duration
 from sunder.history import capture
 from sunder.history.controls import list_controls
@@ -45,10 +44,15 @@ def list_clues(result: Result) -> list[str]:
     """Returns the clues to the worst anomaly, the most telling first."""
     if not (result.anomalies and result.history.harness_events):
         return []
-    events = capture.read(result.folder / run_files.CAPTURE) if result.folder else ()
+    folder, (worst, *others) = result.folder, result.anomalies
+    events, polls = (
+        capture.read(folder / each) if folder else () for each in (run_files.CAPTURE, run_files.CHANGES)
+    )
     try:
-        case = Case(RunData(result.history, result.anomalies[:1]), result.anomalies[0], events)
-        return [*decisive.find(case).clues][:CLUES_MAX]
+        _, finding = decisive.examine(
+            RunData(result.history, result.anomalies), worst, others, events, polls, ()
+        )
+        return [*finding.clues][:CLUES_MAX]
     except Malformed:  # the verdict reports that
         return []
 

@@ -18,6 +18,8 @@ from dataclasses import replace
 from itertools import islice
 
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.core.logs.log_lines import Line
+from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import answers, copies, crashes, outages
 from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.life.following import follow_failure
@@ -28,11 +30,23 @@ EARLIER = "Another anomaly of this run began earlier, and may be the cause:"
 OTHERS_MAX = 3
 
 
-def find(case: Case, polls: Sequence[Event] = (), others: Sequence[Anomaly] = ()) -> Finding:
-    """Returns what the run shows about the cause of its anomaly.
+def examine(
+    run: RunData,
+    anomaly: Anomaly,
+    others: Sequence[Anomaly],
+    events: Sequence[Event],
+    polls: Sequence[Event],
+    lines: Sequence[Line],
+) -> tuple[Case, Finding]:
+    """Returns what a run shows about the cause of an anomaly. `others` also make the run invalid.
 
-    `polls` has the changes of the built-in store's real nodes. `others` are the other anomalies that make the run invalid.
+    `polls` has the changes of the built-in store's real nodes. `lines` are those of the logs, for a run without a capture.
     """
+    case = Case(run, anomaly, events, lines)
+    return case, _find(case, polls, others)
+
+
+def _find(case: Case, polls: Sequence[Event], others: Sequence[Anomaly]) -> Finding:
     anomaly = case.anomaly
     if anomaly.kind in outages.KINDS:
         found = outages.find(case)

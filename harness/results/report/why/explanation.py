@@ -16,7 +16,7 @@ from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.results import unusual
-from sunder.harness.results.next_steps import Step
+from sunder.harness.results.next_steps import Focus, Step
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import decisive
@@ -52,8 +52,8 @@ class Evidence:
     """The comparison with the green runs of a campaign."""
     needs: Sequence[Needs] = ()
     environment: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    list_steps: Callable[[str, int, Sequence[tuple[str, int]]], Sequence[Step]] = lambda node, at_ns, losses: ()
-    """Returns the commands that look closer at a node and a time, and at the moments when disks have lost something."""
+    list_steps: Callable[[Focus], Sequence[Step]] = lambda focus: ()
+    """Returns the commands that look closer."""
     polls: Sequence[Event] = field(default=(), kw_only=True)
     """The changes that real nodes of the built-in store have reported."""
     stacks: Sequence[Stacks] = ()
@@ -97,8 +97,7 @@ def explain(
     run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evidence, others: Sequence[Anomaly] = ()
 ) -> Explanation:
     """`lines` are those of the logs. A capture has them too, with exact times. `others` also make the run invalid."""
-    case = Case(run, anomaly, evidence.events, lines)
-    finding = decisive.find(case, evidence.polls, others)
+    case, finding = decisive.examine(run, anomaly, others, evidence.events, evidence.polls, lines)
     needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
     faults = needs.select(run.faults) if needs else _list_near_faults(case, finding)
     comparison = evidence.comparison or _compare_with_earlier(case)
@@ -123,7 +122,11 @@ def explain(
         life=finding.life and finding.life.select_faults({each.line for each in faults} if needs else None),
         story=[],
         unusual=comparison,
-        commands=[*evidence.list_steps(finding.node, _find_begin_ns(case, finding), losses)],
+        commands=[
+            *evidence.list_steps(
+                Focus(anomaly.message, finding.node, _find_begin_ns(case, finding), finding.at_ns, losses)
+            )
+        ],
     )
     if finding.life and finding.life.rows:
         return found

@@ -21,6 +21,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.results import unusual
 from sunder.harness.results.next_steps import next_commands
+from sunder.harness.results.recording import read_evidence
 from sunder.harness.results.report.page import render
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import explanation
@@ -29,6 +30,7 @@ from sunder.harness.results.report.why.needs import NeededFault, Needs
 from sunder.harness.results.report.why.payloads import describe
 from sunder.harness.results.report.why.stacks import Frame, Moment, Thread, summarize
 from sunder.harness.results.report.why.story import Row
+from sunder.harness.results.run_folder import SavedRun
 from sunder.history import capture as captures
 from sunder.history.capture import EVENT_BYTES, Capture, Event
 from sunder.history.history import History
@@ -607,6 +609,43 @@ def test_commands_name_the_option_that_a_saved_run_may_not_choose() -> None:
     saved = screen_settings(Settings(system="etcd", world="lockstep", options=(("release", "/evil"),)))
     commands = dict(next_commands("run", saved))
     assert commands["confirm"] == "sunder replay run --option release=VALUE --world docker --times 3"
+
+
+def save(folder: Path, settings: Settings, *anomalies: Anomaly) -> SavedRun:
+    return SavedRun(folder, settings, sample_runs.results(*sample_runs.verdicts(*anomalies)), {})
+
+
+@pytest.mark.parametrize(
+    ("world", "is_default", "moments"),
+    [
+        ("lockstep", True, [""]),
+        ("lockstep", False, [" n2@60.000800s"]),
+        ("sim", True, [""]),
+        ("sim", False, []),
+    ],
+)
+def test_debug_gets_a_moment_unless_it_chooses_this_anomaly_itself(
+    tmp_path: Path, world: str, is_default: bool, moments: list[str]
+) -> None:
+    run = save(
+        tmp_path,
+        Settings(world=world),
+        LOST if is_default else msgspec.structs.replace(LOST, message="another"),
+    )
+    steps = explain([*COPIED, *GET], list_steps=read_evidence(run).list_steps).commands
+    stops = [each.command for each in steps if each.purpose.startswith("Stop")]
+    assert stops == [f"sunder debug {tmp_path}{each}" for each in moments]
+
+
+@pytest.mark.parametrize(
+    ("system", "world", "advised"),
+    [("etcd", "docker", ["lockstep"]), ("etcd", "ssh", []), ("dynamo", "docker", ["sim"])],
+)
+def test_a_run_without_a_stack_names_only_a_world_that_may_repeat_it(
+    tmp_path: Path, system: str, world: str, advised: list[str]
+) -> None:
+    told = read_evidence(save(tmp_path, Settings(system=system, world=world), LOST)).no_stack
+    assert "no stack" in told and re.findall(r"--world (\w+)", told) == advised
 
 
 def test_a_capture_with_more_events_than_a_run_keeps_is_not_read(tmp_path: Path) -> None:

@@ -217,6 +217,23 @@ def test_the_capture_has_the_bytes_that_a_power_loss_has_changed(failed: Path) -
     assert [kind for kind, _ in groupby(each.kind for each in changes)] == ["write", "loss", "write"]
 
 
+@pytest.mark.slow
+def test_a_refused_replay_is_not_announced_and_the_page_has_the_whole_command(failed: Path) -> None:
+    told = sunder("explain runs/latest --budget 0", failed, 1)
+    assert "replaying" not in told
+    assert re.search(r"Then run: sunder explain runs/\S+ --option syncs=VALUE --plugin tiny_store.py\n", told)
+
+
+@pytest.mark.slow
+def test_the_replay_for_a_stack_has_a_time_limit(failed: Path) -> None:
+    code = (
+        "import sys; from sunder.harness.cli import main; from sunder.harness.cli.commands import explain\n"
+    )
+    code += "explain.STACK_SECONDS = 0.5; main.call(sys.argv[1:])"
+    done = python("-c", code, "explain", "runs/latest", "--budget=0", "--plugin=tiny_store.py", at=failed)
+    assert "The replay takes too long" in done.stdout, done.stdout + done.stderr
+
+
 DEBUG = "debug runs/latest --plugin tiny_store.py"
 GDB_SCRIPT = """
 break write if $rdi == 3 && $rdx > 1
