@@ -35,7 +35,7 @@ def find(case: Case) -> Finding:
     answer = events[origin.answer]
     passed = f", and {join_items(origin.relays, HOPS_MAX)} only passed it on" if origin.relays else ""
     clues = [
-        f"{answer.node} made the answer `{case.teller.describe(op)}` at {clock(answer.at_ns)}{passed}.",
+        f"{answer.node} made the answer `{case.wording.describe(op)}` at {clock(answer.at_ns)}{passed}.",
         *doubts,
     ]
     heard = traffic.list_arrivals(answer.node, origin.asked_ns, answer.at_ns)
@@ -57,8 +57,8 @@ def _describe_other_reading(case: Case, read: Operation) -> list[str]:
     shown = items(read.value) or [read.value]
     swaps = (o for o in case.witness if (o.f, o.type, o.key) == ("cas", "ok", write.key) and o is not write)
     return [
-        f"The history allows a second reading: this answer is right, and `{case.teller.request(o)}` "
-        f"wrongly succeeded after `{case.teller.request(write)}`. The two ran at the same time."
+        f"The history allows a second reading: this answer is right, and `{case.wording.request(o)}` "
+        f"wrongly succeeded after `{case.wording.request(write)}`. The two ran at the same time."
         for o in swaps
         if get_written_value(o) in shown and o.index < write.end and write.index < o.end
     ][:1]

@@ -61,7 +61,7 @@ class Case:
         self, run: RunData, anomaly: Anomaly, events: Sequence[Event], logged: Sequence[Line] = ()
     ) -> None:
         self.run, self.anomaly, self.events, self._logged = run, anomaly, events, logged
-        self.teller, self.witness = run.text(anomaly), run.witness(anomaly)
+        self.wording, self.witness = run.text(anomaly), run.witness(anomaly)
         self.faults = [each for each in run.faults if each.injected]
         pauses = [
             (node, each.start_ns, each.find_end_ns(node) or NEVER)

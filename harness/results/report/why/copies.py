@@ -261,7 +261,7 @@ def find(case: Case, answer: Finding) -> Finding:
 class _Copies:
     def __init__(self, case: Case, write: Operation, ledger: Ledger, required: int) -> None:
         self._case, self._events, self._ledger, self._required = case, case.events, ledger, required
-        self._write = f"`{case.teller.request(write)}`"
+        self._write = f"`{case.wording.request(write)}`"
         keys = dict.fromkeys(o.key for o in (write, *_list_controls(case, write)))
         self._known = [Pattern(key, list_values([write, *case.list_writes(key)[::-1]])) for key in keys]
         self._acknowledgement = answers.find_origin(case, write)

@@ -96,16 +96,16 @@ class Story:
     def _list_operations(self) -> Iterator[Row]:
         own = [o for o in self._case.witness if o.process != NEMESIS and (o.node or o.process != PROBE)]
         del own[WITNESS_MAX // 2 : -WITNESS_MAX // 2]
-        teller = self._case.teller
+        wording = self._case.wording
         for o in own:
-            request = teller.request(o)
+            request = wording.request(o)
             if o.key is not None and plain(o.key) not in request:
                 request += f" on {plain(o.key)}"
             if o in (self._case.wrong, self._case.write) or o.complete is None:
                 row = Row(o.invoke.time, "witness", CLIENTS, request, o.node or "", client_name(o))
                 yield self._place(row, o.index)
             if o.complete is not None:
-                text = f"{request} → {teller.result(o)}"
+                text = f"{request} → {wording.result(o)}"
                 row = Row(o.end_ns, "witness", o.node or "", text, CLIENTS, is_lost=o.type == "info")
                 yield self._place(row, o.complete.index)
 

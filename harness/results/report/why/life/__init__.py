@@ -17,7 +17,7 @@ mistakes     asks for the decisive event
 disks        follows a record through the files of a node
 graph        chooses the versions around the failure
 rows         chooses the moments around the failure
-words        words a step
+words        describes a step
 picture      the result, as data and as text
 drawing      the result, as HTML
 """

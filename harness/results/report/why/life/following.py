@@ -74,14 +74,13 @@ def follow_failure(
     beside = [value for row in changes for value in row.holds or ()][:3]
 
     def write_clock(value: Any) -> tuple[str, str]:
-        moment, version = lanes.births.get(value, (None, None))
+        moment, version = lanes.first_records.get(value, (None, None))
         if not (moment and version and moment.record.clock):
             return "", ""
         # If steps are missing, the first known record with a value may be a much later one.
         is_first = is_whole or (version.actor, version.counter) in (each[:2] for each in moment.record.clock)
-        return lanes.write_dot(version.actor, version.counter), lanes.write_clock(
-            moment.record
-        ) if is_first else ""
+        whole_clock = lanes.write_clock(moment.record) if is_first else ""
+        return lanes.write_dot(version.actor, version.counter), whole_clock
 
     involved = {*lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
     life = Life(
@@ -94,7 +93,8 @@ def follow_failure(
         rows=rows,
         unknown="" if is_whole or not lanes.moments else INCOMPLETE if events else REMEMBERED,
     )
-    return life, mistake
+    is_empty = not rows and len(life.boxes) < 2  # one version alone shows nothing
+    return None if is_empty else life, mistake
 
 
 def follow_siblings(history: History) -> Life | None:

@@ -148,7 +148,7 @@ class Lanes:
         return next((each.after for each in self.moments[::-1] if each.at_ns <= at_ns), dict[str, Held]())
 
     @cached_property
-    def births(self) -> dict[Any, tuple[Moment, Version]]:
+    def first_records(self) -> dict[Any, tuple[Moment, Version]]:
         """The first moment with each value, and its version."""
         found: dict[Any, tuple[Moment, Version]] = {}
         for moment in self.moments:
@@ -185,7 +185,7 @@ class Trail:
     def __init__(self, lanes: Lanes, subject: Subject) -> None:
         self.lanes, self.subject, self.graph = lanes, subject, subject.graph
         self.moments = [each for each in lanes.moments if each.at_ns <= subject.end_ns]
-        self.birth, self.version = lanes.births.get(subject.value, (None, None))
+        self.first_record, self.version = lanes.first_records.get(subject.value, (None, None))
         self.has = cache(self._has)
 
     def _has(self, record: Record) -> bool:
@@ -206,7 +206,7 @@ class Trail:
         """Whether a record of the mode `lww` has a later timestamp than the write, and is not certainly older."""
         write, [newest, *_] = self.subject.write, record.versions
         assert write is not None
-        rival = self.version or self.lanes.births.get(self.subject.old, (None, None))[1]
+        rival = self.version or self.lanes.first_records.get(self.subject.old, (None, None))[1]
         if rival is None or (newest.wall_ns < rival.wall_ns and not (newest.deleted and write.f == "delete")):
             return False
         put = self.graph.puts.get(name_version(newest))
@@ -214,7 +214,7 @@ class Trail:
 
     def covers(self, record: Record, value: Any) -> bool:
         """Whether the clock of a record claims that it knows a value."""
-        _, version = self.lanes.births.get(value, (None, None))
+        _, version = self.lanes.first_records.get(value, (None, None))
         return (
             version is not None and versions.counters(record.clock).get(version.actor, 0) >= version.counter
         )

@@ -20,7 +20,7 @@ from sunder.harness.results.report.why.life.quorums import (
 from sunder.harness.results.report.why.life.repairs import Mistake
 from sunder.harness.results.report.why.life.restarts import explain_restart, list_damages
 from sunder.harness.results.report.why.life.subject import may_be_removed
-from sunder.harness.results.report.why.life.words import tell, tell_inputs, tell_rest
+from sunder.harness.results.report.why.life.words import describe_inputs, describe_moment, describe_rest
 from sunder.harness.results.wording import clock, plain
 from sunder.store.steps import Changed, HintDropped, Started
 
@@ -36,31 +36,33 @@ def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
             continue
         keepers = [node for node, held in sorted(each.after.items()) if _has_value(held, old)]
         if each.record.versions:
-            said = f"{tell(trail, each)}, and so it loses {name}. {tell_inputs(trail, each)}"
+            said = f"{describe_moment(trail, each)}, and so it loses {name}. {describe_inputs(trail, each)}"
             yield Mistake([said], each.place, f"loses {trail.subject.value or 'the delete'}")
         elif step.cause == "removal" and (values := list_values(each.was.record)):
-            said = f"{tell(trail, each)}. That record was no tombstone: it had {plain(values, 40)}."
+            said = (
+                f"{describe_moment(trail, each)}. That record was no tombstone: it had {plain(values, 40)}."
+            )
             yield Mistake([said], each.place, f"loses {plain(values, 40)}")
         elif step.cause == "transfer" and each.node in trail.lanes.primaries and not has_moved(trail):
             yield Mistake(
-                [f"{tell(trail, each)}, although it is a primary replica of the key."],
+                [f"{describe_moment(trail, each)}, although it is a primary replica of the key."],
                 each.place,
                 f"loses {name}",
             )
         elif keepers and step.cause == "removal":
             how = "in its record" if old in list_values(each.after[keepers[0]].record) else "in a hint"
-            said = f"{tell(trail, each)}. {keepers[0]} still had {old} {how}, which that record had replaced."
+            said = f"{describe_moment(trail, each)}. {keepers[0]} still had {old} {how}, which that record had replaced."
             yield Mistake([said], each.place, f"{keepers[0]} still has {old}")
     for each in losses:
         if isinstance(each.step, Started):
-            yield from explain_restart(trail, each, faults, is_owed=False)
+            yield from explain_restart(trail, each, faults, must_keep=False)
 
 
 def find_overwrite(trail: Trail) -> Iterator[Mistake]:
     """Finds a real node that has replaced a record with the write by one without it. No event can be replayed for that."""
     for each in filter(trail.is_loss, trail.moments) if not trail.lanes.is_lww else ():
         if isinstance(each.step, Changed) and each.step.cause and each.record.versions:
-            said = f"{tell(trail, each)}, and so it loses {trail.subject.name}. {tell_inputs(trail, each)}"
+            said = f"{describe_moment(trail, each)}, and so it loses {trail.subject.name}. {describe_inputs(trail, each)}"
             yield Mistake([said], others={each.place: ""})
 
 
@@ -73,7 +75,7 @@ def find_needed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mist
         elif (
             isinstance(each.step, Changed) and each.step.cause == "transfer" and _leaves_too_few(trail, each)
         ):
-            said = f"{tell(trail, each)}, as it does when a key has moved. {tell_rest(trail, each)}"
+            said = f"{describe_moment(trail, each)}, as it does when a key has moved. {describe_rest(trail, each)}"
             said += f" In the end, the primary replicas were {', '.join(trail.lanes.primaries)}."
             yield Mistake([said], each.place, "too few copies are left")
 
@@ -88,9 +90,9 @@ def _find_return(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]
             and not any(_has_value(e, old) for e in each.before.values())
         ):
             if isinstance(each.step, Started):
-                yield from explain_restart(trail, each, faults, is_owed=False)
+                yield from explain_restart(trail, each, faults, must_keep=False)
             if not trail.list_copies(each.before):  # otherwise, a late message does no harm
-                said = f"{tell(trail, each)}. By then, no node held {old}, or anything that had replaced it."
+                said = f"{describe_moment(trail, each)}. By then, no node held {old}, or anything that had replaced it."
                 yield Mistake([said], each.place, f"{old} is back")
         was_there = was_there or (trail.has(each.record) and old not in list_values(each.record))
 
@@ -105,8 +107,8 @@ def _explain_dropped_hint(trail: Trail, moment: Moment, target: str) -> Iterator
         has_got = any(each.node == node and trail.has(each.now.record) for each in trail.moments)
         is_hinted = any(trail.is_hinted(held, node) for held in (*moment.after.values(), *last.values()))
         if not (has_got or is_hinted) and node in moment.after:
-            said = f"{tell(trail, moment)}, but {node} had not stored {trail.subject.name}, and did not get it later."
-            yield Mistake([said, tell_rest(trail, moment)], moment.place, f"{node} never gets it")
+            said = f"{describe_moment(trail, moment)}, but {node} had not stored {trail.subject.name}, and did not get it later."
+            yield Mistake([said, describe_rest(trail, moment)], moment.place, f"{node} never gets it")
 
 
 def _leaves_too_few(trail: Trail, moment: Moment) -> bool:
@@ -124,7 +126,7 @@ def _leaves_too_few(trail: Trail, moment: Moment) -> bool:
 def find_last_loss(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
     for each in [*filter(trail.is_loss, trail.moments)][::-1][:LOSSES_MAX]:
         if isinstance(each.step, Started) and _leaves_too_few(trail, each):
-            damages = list_damages(faults, each, trail.birth.at_ns if trail.birth else 0)
+            damages = list_damages(faults, each, trail.first_record.at_ns if trail.first_record else 0)
             after = f", after the fault `{damages[-1].label}`" if damages else ""
-            said = f"{each.node} restarted at {clock(each.at_ns)} without {trail.subject.name}{after}. {tell_rest(trail, each)}"
+            said = f"{each.node} restarted at {clock(each.at_ns)} without {trail.subject.name}{after}. {describe_rest(trail, each)}"
             yield Mistake([said], each.place, "too few copies are left")

@@ -31,7 +31,7 @@ from sunder.harness.results.report.why.life.reads import describe_unrepaired, fi
 from sunder.harness.results.report.why.life.records import list_wrong_records
 from sunder.harness.results.report.why.life.repairs import Mistake
 from sunder.harness.results.report.why.life.restarts import explain_restart, list_damages
-from sunder.harness.results.report.why.life.words import tell
+from sunder.harness.results.report.why.life.words import describe_moment
 from sunder.store.steps import Counted, Started
 
 
@@ -68,11 +68,11 @@ def _explain_violation(trail: Trail, faults: Sequence[FaultSpan], kind: str, pla
         for each in own[::-1]:
             if isinstance(step := each.step, Counted) and each.record == own[-1].record:
                 said = f"It took {', '.join(step.primaries)} for the replicas of the key, and needed {step.needed}."
-                yield Mistake([f"{tell(trail, each)}. {said}"], each.place, "too few copies")
+                yield Mistake([f"{describe_moment(trail, each)}. {said}"], each.place, "too few copies")
     elif kind == "unrepaired-read" and own:
         yield from describe_unrepaired(trail, own[-1])
     elif kind in ("forgotten-data", "undone-change") and own and isinstance(own[-1].step, Started):
-        yield from explain_restart(trail, own[-1], faults, is_owed=True)
+        yield from explain_restart(trail, own[-1], faults, must_keep=True)
 
 
 def _find_failed_repair(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
@@ -91,7 +91,7 @@ def _find_failed_repair(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
         if found and found.event is None and losses and not list_damages(faults, losses[-1], 0):
             found = Mistake(
                 [
-                    f"{tell(trail, losses[-1])}. It had held {subject.name}, and never got it back.",
+                    f"{describe_moment(trail, losses[-1])}. It had held {subject.name}, and never got it back.",
                     *found.clues,
                 ],
                 losses[-1].place,

@@ -88,22 +88,27 @@ def _find_false_confirmation(
 
 
 def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
-    write, birth, name = trail.subject.write, trail.birth, trail.subject.name
+    write, first_record, name = trail.subject.write, trail.first_record, trail.subject.name
     if write and write.f == "delete":
         during = (e for e in trail.moments if e.at_ns >= write.invoke.time and trail.has(e.record))
-        birth = next(during, None) if len(trail.graph.deletes) == 1 else None
-    if write is None or birth is None or write.type != "ok" or write.end_ns > trail.subject.end_ns + REPLY_NS:
+        first_record = next(during, None) if len(trail.graph.deletes) == 1 else None
+    if (
+        write is None
+        or first_record is None
+        or write.type != "ok"
+        or write.end_ns > trail.subject.end_ns + REPLY_NS
+    ):
         return
     own = [
         e
         for e in trail.lanes.moments
-        if e.node == birth.node and e.record == birth.record and e.at_ns <= write.end_ns
+        if e.node == first_record.node and e.record == first_record.record and e.at_ns <= write.end_ns
     ]
     counted = next((each for each in own if isinstance(each.step, Counted)), None)
     if counted is None or not isinstance(step := counted.step, Counted):
-        last = next((e for e in own if isinstance(e.step, Replied) and e.step.is_write), birth)
+        last = next((e for e in own if isinstance(e.step, Replied) and e.step.is_write), first_record)
         said = f"The client of {name} got its acknowledgement at {clock(write.end_ns)}"
-        said += f", although its coordinator {birth.node} had not counted a quorum."
+        said += f", although its coordinator {first_record.node} had not counted a quorum."
         yield Mistake([said], last.place, "no quorum has confirmed it")
         return
     w, pw, confirmed = (
@@ -111,7 +116,7 @@ def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
         find_quorum(trail, write, "pw"),
         sorted(step.confirmed),
     )
-    said = f"{birth.node} found a quorum for {name} at {clock(counted.at_ns)}, with confirmations from {', '.join(confirmed)}"
+    said = f"{first_record.node} found a quorum for {name} at {clock(counted.at_ns)}, with confirmations from {', '.join(confirmed)}"
     had = {each.node for each in trail.lanes.moments if each.place < counted.place and trail.is_gain(each)}
     if without := [node for node in confirmed if node not in had and node in counted.before]:
         yield Mistake(

@@ -19,7 +19,7 @@ from sunder.harness.results.report.why.life.quorums import (
     has_moved,
 )
 from sunder.harness.results.report.why.life.repairs import Mistake
-from sunder.harness.results.report.why.life.words import name_copies, tell
+from sunder.harness.results.report.why.life.words import describe_moment, name_copies
 from sunder.harness.results.wording import clock, plain
 from sunder.history.history import Operation
 from sunder.store.steps import Merged, Replied, Started
@@ -44,7 +44,11 @@ def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
     )
     if last is None or not (copies := trail.list_copies(last.after)):
         return
-    r, pr, said = find_quorum(trail, seen, "r"), find_quorum(trail, seen, "pr"), [f"{tell(trail, last)}."]
+    r, pr, said = (
+        find_quorum(trail, seen, "r"),
+        find_quorum(trail, seen, "pr"),
+        [f"{describe_moment(trail, last)}."],
+    )
     answers = last.step.answers if isinstance(last.step, Merged) else {}
     if not answers:
         merges = [
@@ -54,7 +58,7 @@ def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
         ]
         last = merges[-1] if merges else last
         said = (
-            [f"{tell(trail, last)}. But the client got {plain([*shown], 40) or 'no value'}."]
+            [f"{describe_moment(trail, last)}. But the client got {plain([*shown], 40) or 'no value'}."]
             if merges
             else said
         )
@@ -107,7 +111,7 @@ def describe_unrepaired(trail: Trail, reply: Moment) -> Iterator[Mistake]:
     durable = list_durable_copies(trail, reply.at_ns)
     for merge in merges[-1:]:
         assert isinstance(merge.step, Merged), merge
-        said = f"{tell(trail, merge)}. It answered at {clock(reply.at_ns)}"
+        said = f"{describe_moment(trail, merge)}. It answered at {clock(reply.at_ns)}"
         if len(durable) < merge.step.needed:
             said += f", when {trail.subject.name} was durable on {name_copies(durable)}"
         elif behind := [node for node, each in merge.step.answers.items() if decode(each) != merge.record]:

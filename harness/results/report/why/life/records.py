@@ -19,7 +19,7 @@ from sunder.harness.results.report.why.life.lanes import (
 )
 from sunder.harness.results.report.why.life.repairs import Mistake
 from sunder.harness.results.report.why.life.subject import may_be_removed
-from sunder.harness.results.report.why.life.words import tell, tell_inputs
+from sunder.harness.results.report.why.life.words import describe_inputs, describe_moment
 from sunder.harness.results.wording import clock, items, mapping, plain
 from sunder.history.history import Operation
 from sunder.store.steps import Changed, Merged, Replied, Started
@@ -28,9 +28,9 @@ from sunder.store.versions import Version
 
 def list_wrong_records(trail: Trail) -> Iterator[Mistake]:
     subject = trail.subject
-    if subject.write and not subject.write.possible and trail.birth:
-        said = f"{tell(trail, trail.birth)}, although its client was told that {subject.name} had failed."
-        yield Mistake([said], trail.birth.place, "the put is refused")
+    if subject.write and not subject.write.possible and trail.first_record:
+        said = f"{describe_moment(trail, trail.first_record)}, although its client was told that {subject.name} had failed."
+        yield Mistake([said], trail.first_record.place, "the put is refused")
     questions = (
         (_find_older_timestamp,)
         if trail.lanes.is_lww
@@ -50,7 +50,7 @@ def _find_reused_dot(trail: Trail) -> Iterator[Mistake]:
             owner, first = owners.setdefault(dot, (name, moment))
             if owner != name and followed & {owner, name}:
                 written = trail.lanes.write_dot(*dot)
-                said = f"{tell(trail, moment)}. It gave {name} the dot {written}"
+                said = f"{describe_moment(trail, moment)}. It gave {name} the dot {written}"
                 said += f", which {first.node} had given to {owner} at {clock(first.at_ns)}."
                 starts = [
                     e.place
@@ -67,9 +67,9 @@ def _find_reused_dot(trail: Trail) -> Iterator[Mistake]:
                     dict.fromkeys([first.place, *starts[-1:]], ""),
                 )
             if name in followed and dots.setdefault(name, dot) != dot:
-                birth = trail.lanes.births[name][0]
-                said = f"{tell(trail, moment)}. So one request was carried out twice: "
-                said += f"{birth.node} had written {name} at {clock(birth.at_ns)}."
+                first_record = trail.lanes.first_records[name][0]
+                said = f"{describe_moment(trail, moment)}. So one request was carried out twice: "
+                said += f"{first_record.node} had written {name} at {clock(first_record.at_ns)}."
                 yield Mistake([said], moment.place, f"writes {name} again")
 
 
@@ -85,11 +85,11 @@ def _find_short_clock(trail: Trail) -> Iterator[Mistake]:
             else []
         )
         for value in (
-            each for each in (trail.subject.value, trail.subject.old) if each in trail.lanes.births
+            each for each in (trail.subject.value, trail.subject.old) if each in trail.lanes.first_records
         ):
             if not record.clock or trail.covers(record, value):
                 continue
-            version = trail.lanes.births[value][1]
+            version = trail.lanes.first_records[value][1]
             dot = f"the dot {trail.lanes.write_dot(version.actor, version.counter)} of {value}"
             if value in list_values(record):
                 yield _blame(
@@ -113,12 +113,12 @@ def _find_short_clock(trail: Trail) -> Iterator[Mistake]:
 
 def _find_false_cover(trail: Trail) -> Iterator[Mistake]:
     """Finds a record whose clock covers the write, although nothing in it has replaced the write."""
-    value, version, birth = trail.subject.value, trail.version, trail.birth
-    for moment in trail.moments if version and birth else ():
+    value, version, first_record = trail.subject.value, trail.version, trail.first_record
+    for moment in trail.moments if version and first_record else ():
         if (
             version
-            and birth
-            and moment.place > birth.place
+            and first_record
+            and moment.place > first_record.place
             and trail.covers(moment.record, value)
             and not trail.has(moment.record)
         ):
@@ -164,7 +164,9 @@ def _blame(trail: Trail, moment: Moment, reason: str, mark: str) -> Mistake:
                 {sent.place: did, **dict.fromkeys([moment.place, *merges[-1:]], "")},
             )
     return Mistake(
-        [f"{tell(trail, moment)}. {reason} {tell_inputs(trail, moment)}".rstrip()], moment.place, mark
+        [f"{describe_moment(trail, moment)}. {reason} {describe_inputs(trail, moment)}".rstrip()],
+        moment.place,
+        mark,
     )
 
 
@@ -185,7 +187,7 @@ def _find_hidden_value(trail: Trail) -> Iterator[Mistake]:
             and get.end_ns <= trail.subject.end_ns
             and all(value in list_values(each.record) for each in own)
         ):
-            said = f"{tell(trail, own[-1])}. But its response shows {plain([*shown], 40) or 'no value'}, without {value}."
+            said = f"{describe_moment(trail, own[-1])}. But its response shows {plain([*shown], 40) or 'no value'}, without {value}."
             if version.end is not False:
                 said += f" That value has a time to live of {(version.end - version.wall_ns) / 1e9:g} s, although its put asked for none."
             yield Mistake([said], own[-1].place, f"the response lacks {value}")
@@ -204,18 +206,18 @@ def _find_older_timestamp(trail: Trail) -> Iterator[Mistake]:
             and followed & {*map(name_version, pair)}
         ):
             old, early_ms = name_version(pair[0]), (pair[0].wall_ns - pair[1].wall_ns) / 1e6
-            said = f"{tell(trail, moment)}. Its timestamp is {early_ms:,.0f} ms older than that of {old}, which it replaced."
+            said = f"{describe_moment(trail, moment)}. Its timestamp is {early_ms:,.0f} ms older than that of {old}, which it replaced."
             yield Mistake([said], moment.place, f"is older than {old}")
 
 
 def find_wrong_item(trail: Trail, change: Operation) -> Mistake | None:
     """Finds the first put of a cart or a set that has undone an add or a remove, although its client had seen it."""
-    item, graph, births = change.invoke.value, trail.graph, trail.lanes.births
+    item, graph, first_records = change.invoke.value, trail.graph, trail.lanes.first_records
     own = next((value for value, put in graph.puts.items() if put.parent == change.index), None)
     removes = {op.index for op in trail.lanes.history.select("remove") if op.invoke.value == item}
     if own is None or (change.f == "add" and removes):
         return None
-    for value, (moment, version) in births.items():
+    for value, (moment, version) in first_records.items():
         if (
             value in graph.puts
             and graph.descent(value, own)

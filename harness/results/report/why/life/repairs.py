@@ -147,19 +147,19 @@ def _find_waiting_hint(trail: Trail, lacking: str, sent: Sequence[Sent]) -> Iter
 
 def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
     """Finds the last `Write` of a coordinator that has not reached a replica, and has had no hint stored for it."""
-    birth, lanes = trail.birth, trail.lanes
+    first_record, lanes = trail.first_record, trail.lanes
     has_hints = mapping(lanes.history.header.config.get("options")).get("hinted_handoff", True)
-    if not (birth and has_hints) or any(trail.is_hinted(each.now, lacking) for each in trail.moments):
+    if not (first_record and has_hints) or any(trail.is_hinted(each.now, lacking) for each in trail.moments):
         return
     if any(e.node == lacking and trail.has(e.now.record) for e in trail.moments):
         return
-    end = bisect_right(lanes.events, min(trail.subject.end_ns, birth.at_ns + WRITE_NS), key=_get_time)
+    end = bisect_right(lanes.events, min(trail.subject.end_ns, first_record.at_ns + WRITE_NS), key=_get_time)
     rows: dict[int, str] = {}
-    for place, event, message in list_messages(lanes.events, range(birth.place, end), lanes.key):
+    for place, event, message in list_messages(lanes.events, range(first_record.place, end), lanes.key):
         if (
-            event.node == birth.node
+            event.node == first_record.node
             and isinstance(message, messages.Write)
-            and list_records(trail, message) == [birth.record]
+            and list_records(trail, message) == [first_record.record]
         ):
             purpose = f" as a hint for {message.hint_for}" if message.hint_for else ""
             lost = " (it does not arrive)" if event.done_ns is None else ""
@@ -167,7 +167,7 @@ def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
     if rows:
         last = max(rows)
         said = f"No node has ever stored {trail.subject.name} as a hint for {lacking}. The last attempt of its coordinator was at "
-        said += f"{clock(lanes.events[last].at_ns)}: {birth.node} {rows[last]}."
+        said += f"{clock(lanes.events[last].at_ns)}: {first_record.node} {rows[last]}."
         yield Mistake([said], last, f"{lacking} gets no hint", dict([*rows.items()][-SHOWN_MAX:]))
 
 

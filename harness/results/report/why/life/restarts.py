@@ -16,11 +16,11 @@ DESTRUCTIVE = ("wipe", "rollback", "rot", "damage")
 
 
 def explain_restart(
-    trail: Trail, start: Moment, faults: Sequence[FaultSpan], *, is_owed: bool
+    trail: Trail, start: Moment, faults: Sequence[FaultSpan], *, must_keep: bool
 ) -> Iterator[Mistake]:
-    """A fault may take a change that is not durable yet, or destroy the disk. `is_owed` says that this is no excuse here."""
+    """A fault may take a change that is not durable yet, or destroy the disk. With `must_keep`, that is no excuse."""
     stored = _find_forgotten(trail, start)
-    if stored is None or (not is_owed and list_damages(faults, start, stored.at_ns)):
+    if stored is None or (not must_keep and list_damages(faults, start, stored.at_ns)):
         return
     saved, events = disks.follow_saving(trail.lanes, stored), trail.lanes.events
     said = f"{start.node} restarted at {clock(start.at_ns)} without {_name(trail, stored)}"
@@ -30,7 +30,7 @@ def explain_restart(
             if saved.write is None
             else f"synced {events[saved.write].target} after writing it"
         )
-        if is_owed or disks.has_synced_later(trail.lanes, stored, start):
+        if must_keep or disks.has_synced_later(trail.lanes, stored, start):
             said += f". It had stored that at {clock(stored.at_ns)}, but had never {fate}."
             yield Mistake([said], stored.place, "never durable", {start.place: ""})
         return

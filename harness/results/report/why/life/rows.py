@@ -61,15 +61,18 @@ class Rows:
                 for e in changes
                 if e.place < center and e.node == node and isinstance(e.step, Changed)
             ][-1:]
-        born = trail.birth and trail.birth.record
+        born = trail.first_record and trail.first_record.record
         yield from islice(
             (e.place for e in trail.moments if isinstance(e.step, Counted) and e.record == born), 1
         )
         late = (e for e in trail.lanes.moments if e.at_ns > subject.end_ns and e.node == subject.lacking)
         yield from islice((each.place for each in late if trail.has(each.now.record)), 1)
         yield from (each.place for each in sorted(turns, key=lambda each: abs(each.place - center)))
-        if subject.old in trail.lanes.births and trail.lanes.births[subject.old][0].at_ns <= subject.end_ns:
-            yield trail.lanes.births[subject.old][0].place
+        if (
+            subject.old in trail.lanes.first_records
+            and trail.lanes.first_records[subject.old][0].at_ns <= subject.end_ns
+        ):
+            yield trail.lanes.first_records[subject.old][0].place
         own = [each.place for each in changes if each.node == subject.lacking]
         yield from own[-1:]
         yield from [e.place for e in changes if e.place < center][::-1][: NEAR_MAX if turns else ROWS_MAX]
@@ -121,7 +124,7 @@ class Rows:
         """Names the faults between the write and the last event of the mistake, on the nodes that have lanes."""
         trail = self.trail
         end_ns = max([end_ns, *(trail.lanes.events[at].at_ns for at in mistake.others)])
-        begin_ns = min(end_ns, trail.birth.at_ns if trail.birth else rows[0].at_ns)
+        begin_ns = min(end_ns, trail.first_record.at_ns if trail.first_record else rows[0].at_ns)
         nodes = {*trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
         during = (each for each in self.faults if each.start_ns <= end_ns and _find_end_ns(each) >= begin_ns)
         own = sorted((each for each in during if nodes & {*each.effects}), key=_find_end_ns)

@@ -48,11 +48,11 @@ def describe_step(trail: Trail, moment: Moment) -> str:
     return f"{said} {describe_cause(moment, is_exact=trail.lanes.is_exact)}".rstrip()
 
 
-def tell(trail: Trail, moment: Moment) -> str:
+def describe_moment(trail: Trail, moment: Moment) -> str:
     return f"At {clock(moment.at_ns)}, {moment.node} {describe_step(trail, moment)}"
 
 
-def tell_rest(trail: Trail, moment: Moment) -> str:
+def describe_rest(trail: Trail, moment: Moment) -> str:
     return f"After that, {trail.subject.name} was on {name_copies(trail.list_copies(moment.after))}."
 
 
@@ -63,7 +63,7 @@ def name_copies(copies: dict[str, Any]) -> str:
     )
 
 
-def tell_inputs(trail: Trail, moment: Moment) -> str:
+def describe_inputs(trail: Trail, moment: Moment) -> str:
     """Says from what a node has made a new record."""
     step, lanes = moment.step, trail.lanes
     if not isinstance(step, Changed):
