@@ -75,7 +75,7 @@ def find_needs(
     return Needs(
         anomaly=message,
         attempts=oracle.count,
-        settings=next((each.settings for each in earlier if each.anomaly == message), {}),
+        settings=next((each.settings for each in earlier if each.anomaly == message), dict[str, str]()),
         needed=experiments.needed[::-1],
         unclear=[line for line in others if left[line] in fragile],
         untested=[line for line in others if left[line] not in fragile],
