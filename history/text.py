@@ -42,7 +42,7 @@ def parse(text: str, header: Header | None = None) -> History:
         for word in rest:
             name, equals, tail = word.partition("=")
             if equals and name.isidentifier():
-                named[name] = _value(tail)
+                named[name] = tail if name == "error" and tail.isdigit() else _value(tail)
             else:
                 value = _value(word)
         fields = {name: named.pop(name) for name in _FIELDS if name in named}

@@ -74,9 +74,15 @@ def _request_text(op: Operation, format_ids: FormatIds) -> str:
             return " ".join((op.f, *cast("list[str]", value["nodes"])))
         case _:
             plain = "" if value is None or isinstance(value, dict) else f" {value}"
-            if value and isinstance(value, dict) and op.process not in (NEMESIS, PROBE):
+            if _is_flat(value) and op.process not in (NEMESIS, PROBE):
                 plain = f" ({_plain(value)})"
             return f"{first}{op.f}{key}{plain}{_stage(op)}"
+
+
+def _is_flat(value: Any) -> bool:
+    """Whether a value is a mapping of simple arguments. A nested one is too long for one line of a witness."""
+    arguments = cast("dict[Any, Any]", value).values() if isinstance(value, dict) else ()
+    return bool(arguments) and not any(isinstance(each, dict | list) for each in arguments)
 
 
 def describe_options(meta: Mapping[str, Any], quorums: Mapping[str, Any] = {}) -> str:

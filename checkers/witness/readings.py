@@ -85,6 +85,8 @@ class _Readings:
         self._operations = [*every[:end], *(op for op in every[end:] if op.invoke.meta.get("final"))]
         if not (earlier := self._blame_earlier(first, last)):
             return anomaly
+        if (alone := self._find_conflict([last], earlier)) and all(op in earlier for op in alone):
+            return anomaly  # the earlier answers are wrong anyway, and the checker has accused them
         limit = max(COUNTED_MIN, len(earlier) + 1)
         later = [*islice(self._blame_later(earlier, last), limit)]
         if len(later) < len(earlier):

@@ -26,7 +26,9 @@ def traces(top: Path, files: Iterable[Path]) -> list[str]:
     }
     found = []
     for file in files:
-        name, text = file.relative_to(top), file.read_text("utf-8", "replace")
+        name = file.relative_to(top)
+        # Compressed pixels have a short word by chance.
+        text = "" if file.suffix == ".png" else file.read_text("utf-8", "replace")
         if "hunt" in name.parts:
             found.append(f"{name} is a part of the hunt")
         elif word := revealing.search(f"{name}\n{text}".lower()):
