@@ -111,7 +111,7 @@ def test_a_small_run_names_the_setting_that_it_needs_before_and_after_experiment
         == "invalid"
     )
     case.sunder("shrink runs/latest --plugin simdb.py --budget 30s")
-    needed = "It needs defect=loses-tail: with the default, shrinking has lost the failure."
+    needed = "It may need defect=loses-tail: with the default, shrinking has lost the failure."
     assert needed in (tmp_path / "runs/latest/why.txt").read_text()
     explained = case.sunder("explain runs/latest --plugin simdb.py")
     assert "experimenting" in explained.stderr and needed in explained.stdout

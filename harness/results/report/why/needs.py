@@ -77,7 +77,7 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
         if untested := [spans[line] for line in reversed(self.untested) if line in spans]:
             yield f"No experiment has decided on {_name_faults(untested)}."
         if settings := [f"{name}={value}" for name, value in self.settings.items()]:
-            yield f"It needs {join_items(settings, LISTED_MAX)}: with the default, shrinking has lost the failure."
+            yield f"It may need {join_items(settings, LISTED_MAX)}: with the default, shrinking has lost the failure."
         if self.needless:
             yield f"It does not need {count(self.needless, 'other fault' if self.needed or unclear or untested else 'fault')}."
         if self.certain_ns is not None:
