@@ -155,6 +155,8 @@ NIGHT = (
     ),
 )
 
+YIELD = '"$CI_FOLDER/yield"'
+
 MEASURE = (
     Part(
         "benchmarks",
@@ -184,12 +186,20 @@ MEASURE = (
             "python tests/support/scores.py",
             *benchmarks(
                 "bench_from_outside.py",
-                'bench_search.py "$CI_FOLDER/search"',
-                'bench_fixed.py "$CI_FOLDER/fixed" read-unconfirmed "$CI_FOLDER/search/read-unconfirmed-1/runs/kv/latest"',
-                'bench_hold.py runs/kv/latest --project "$CI_FOLDER/search/late-answer-confirms-1" '
-                "--verbose verbose=1 --rebuild --shrink 180",
-                'bench_unaimed.py "$CI_FOLDER/score"',
+                *(
+                    f"bench_yield.py {YIELD} {each}"
+                    for each in ("canaries", "sabotage", "mistakes", "zookeeper")
+                ),
             ),
+            *(
+                f"PYTHONPATH={YIELD}/head/code-mistakes {each}"  # a run repeats only with the code that has made it
+                for each in benchmarks(
+                    f'bench_fixed.py "$CI_FOLDER/fixed" read-unconfirmed {YIELD}/head/read-unconfirmed-1/runs/kv/latest',
+                    f"bench_hold.py runs/kv/latest --project {YIELD}/head/late-answer-confirms-1 "
+                    "--verbose verbose=1 --rebuild --shrink 180",
+                )
+            ),
+            *benchmarks(f"bench_yield.py {YIELD} etcd"),
         ),
     ),
 )

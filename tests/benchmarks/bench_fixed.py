@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_fixed.py FOLDER BUG RUN [FIX...]
 
-RUN is a failure of this bug, best a shrunk one; bench_search.py finds one. The wrong fixes are in raft/wrong-fixes/BUG, and
+RUN is a failure of this bug, best a shrunk one; bench_yield.py finds one. The wrong fixes are in raft/wrong-fixes/BUG, and
 `right` takes the bug out. FOLDER gets the builds. Exits with 1 unless exactly the right fix is FIXED.
 """
 
@@ -11,7 +11,8 @@ import sys
 import time
 from pathlib import Path
 
-from bench_search import PATCHES, RAFT, build_raft
+from yields.checkouts import RAFT
+from yields.known_bugs import PATCHES, build_raft
 
 RIGHT = "right"
 
@@ -25,7 +26,7 @@ def main(folder: str, bug: str, run: str, *chosen: str) -> int:
         )
 
     if not place.exists():
-        build_raft(bug, place)
+        build_raft(PATCHES[bug], place)
         git("init", "--quiet")
         git("add", ".")
         git("commit", "--quiet", "--message", bug)

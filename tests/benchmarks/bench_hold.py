@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_hold.py RUN... [--option NAME=VALUE] [--verbose NAME=VALUE] [--rebuild] [--shrink SECONDS]
 
-`--project` is the folder to work in, such as one that bench_search.py has left. Each variant gets one attempt, from the run's
+`--project` is the folder to work in, such as one that bench_yield.py has left. Each variant gets one attempt, from the run's
 schedule. A failure survives if the same anomaly shows on the same key or node. `--verbose` is the option that switches on
 debug logs. `--rebuild` adds other log lines to the Raft store instead.
 """

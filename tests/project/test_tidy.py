@@ -65,6 +65,7 @@ def test_every_documented_option_exists() -> None:
         "--replicaof",
         "--rounds",
         "--seconds",
+        "--base",
         "--body",
         "--label",
         "--force",

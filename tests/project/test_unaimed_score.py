@@ -1,9 +1,10 @@
 """The benchmark of published bugs counts a red run only for the bug whose signs it has."""
 
-import runpy
 import shutil
 from collections import Counter
 from pathlib import Path
+
+from yields.etcd import Run, write_pages
 
 TOP = Path(__file__).parents[2]
 
@@ -11,19 +12,18 @@ TOP = Path(__file__).parents[2]
 def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_others_lack(
     tmp_path: Path,
 ) -> None:
-    bench = runpy.run_path(str(TOP / "tests/benchmarks/bench_unaimed.py"))
     (tmp_path / "docs/reference").mkdir(parents=True)
     for name in ("README.md", "docs/reference/score.md"):
         shutil.copy(TOP / name, tmp_path / name)
     runs = [
-        bench["Run"](release="etcd-3.5.2", verdict="invalid", campaign=number, signs=frozenset(signs.split()))
+        Run(release="etcd-3.5.2", verdict="invalid", campaign=number, signs=frozenset(signs.split()))
         for number, signs in (
             (1, "member-behind failpoint audit_lag"),  # another bug explains this too
             (2, "member-behind kill"),
             (2, "member-behind failpoint"),
         )
     ]
-    bench["write_pages"](runs, {"etcd-3.5.2": Counter(minutes=50, fault=4000)}, tmp_path)
+    write_pages(runs, {"etcd-3.5.2": Counter(campaigns=5, minutes=50, fault=4000)}, tmp_path)
     readme, page = ((tmp_path / name).read_text() for name in ("README.md", "docs/reference/score.md"))
     assert "found 1 of the 13 bugs" in readme
     assert "| a member skips a write | 1 of 5 on 3.5.2 |" in page
