@@ -14,9 +14,9 @@ The instruments:
     zookeeper   Likewise, with one bug for each campaign. It needs Maven.
     aimed       Runs the written schedules of the mistakes and of ZooKeeper, which prove that these can be found.
 
-The head is by default this checkout, with uncommitted changes. Each side gets N campaigns for each subject, with new
-seeds. A campaign ends after S CPU seconds of all its processes. One runs on each core; `taskset` limits the cores.
-Intervals have 90 %. If one includes 1, the measurement has shown no difference.
+The head is by default this checkout, with uncommitted changes. Each side gets N campaigns for each subject. A campaign
+ends after S CPU seconds of all its processes. One runs on each core; `taskset` limits the cores. Both sides get the same
+seeds, which come from the path of FOLDER: confirm a tuned rule in a new one. Intervals have 90 %, so one in ten is wrong.
 
 FOLDER gets the releases, and for each side a copy of its code and its campaigns. A campaign that has ended there runs
 again only if the code or S has changed. It needs lockstep, Go, and the right to create cgroups.
@@ -52,7 +52,7 @@ INSTRUMENTS = {
 
 def describe(campaign: Campaign) -> str:
     verdicts = sorted(Counter(str(job.verdict) for job in campaign.jobs).items())
-    jobs = ", ".join(f"{count} {verdict}" for verdict, count in verdicts)
+    jobs = ", ".join(f"{count} {verdict}" for verdict, count in verdicts) or "none has ended"
     text = f"{campaign.subject}-{campaign.number}: {campaign.cpu_seconds:.0f} s, {campaign.count('fault')} faults; jobs: {jobs}"
     return f"{text}; found: {campaign.found}" if campaign.found else text
 

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 from yields.canaries import CANARIES, count_hits, read_samples
-from yields.checkouts import EARLY_SYNC, LEDGER, NO_DEADLINE, RAFT, TOP, apply_edit
+from yields.checkouts import ALWAYS, EARLY_SYNC, LEDGER, RAFT, TOP, apply_edit
 from yields.cpu import find_own_cgroup, start_counted
 from yields.intervals import Sample, compare_finds, compare_yields, compute_yield
 from yields.known_bugs import PATCHES
@@ -89,7 +89,7 @@ def test_cpu_time_includes_an_orphan_that_was_killed() -> None:
 
 def test_the_edits_fit_this_checkout() -> None:
     files = dict[str, str]()
-    for edit in (NO_DEADLINE, *LEDGER, *EARLY_SYNC):
+    for edit in (*ALWAYS, *LEDGER, *EARLY_SYNC):
         if edit.file not in files:
             files[edit.file] = (TOP / edit.file).read_text("utf-8") if (TOP / edit.file).exists() else ""
         files[edit.file] = apply_edit(edit, files[edit.file])

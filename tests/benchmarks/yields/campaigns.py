@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from random import Random
 from threading import Event
 
 import msgspec
@@ -117,13 +118,11 @@ def _run_once(side: Side, subject: Subject, number: int, stopping: Event) -> Cam
     usual = [*words, "--world=lockstep"]
     plan = [str(subject.file), *(each for each in words if "--system" not in each)] if subject.file else usual
     budget = f"--budget={subject.cpu_seconds:g}s"
+    # Both sides get the same seeds. Each folder has other ones.
+    first_seed = Random(f"{side.folder.parent} {folder.name}").randrange(10**12)
+    environment = side.make_environment(FIRST_SEED=str(first_seed), **subject.variables)
     with (folder / "log").open("w") as log:
-        options = {
-            "cwd": folder,
-            "env": side.make_environment(**subject.variables),
-            "stdout": log,
-            "stderr": log,
-        }
+        options = {"cwd": folder, "env": environment, "stdout": log, "stderr": log}
         # The first run of new code fills the caches of lockstep. That is no cost of the search.
         subprocess.run([*SUNDER, "run", *usual, "--time=1s", "--runs=warm-up"], check=False, **options)
         for each in (folder / LEDGERS).iterdir():
@@ -134,8 +133,10 @@ def _run_once(side: Side, subject: Subject, number: int, stopping: Event) -> Cam
             campaign = msgspec.structs.replace(
                 _watch(counted, subject, number, folder, stopping), inputs=inputs
             )
-    if not campaign.jobs:
-        sys.exit(f"No job of {side.name} has ended. Give it more time, or see {folder / 'log'}.")
+    if campaign.cpu_seconds < subject.cpu_seconds and not (
+        campaign.found or (subject.file and campaign.jobs)
+    ):
+        sys.exit(f"A campaign of {side.name} has ended early, so it measures nothing. See {folder / 'log'}.")
     (folder / RESULT).write_bytes(msgspec.json.encode(campaign))
     return campaign
 

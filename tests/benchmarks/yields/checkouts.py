@@ -30,10 +30,14 @@ MAIN, CONTROL, DISK, FAILPOINTS, SYSCALLS = (
 )
 RECORDER = "history/recorder.py"
 
-NO_DEADLINE = Edit("harness/cli/commands/campaign.py", "    budget = Budget(", "    seconds = '24h'\n")
-"""A campaign plans its jobs for its budget, but does not end when that has passed in wall time. Each copy gets this."""
-
 # fmt: off
+ALWAYS = (
+    Edit("harness/cli/commands/campaign.py", "    budget = Budget(", "    seconds = '24h'\n"),
+    Edit("harness/campaign/campaign.py", "        self.hashes = hashes.hash_build(",
+         "        import os; started = replace(started, first_seed=int(os.environ['FIRST_SEED']))\n"),
+)
+"""A campaign plans its jobs for its budget, but does not end when that has passed in wall time. It begins at $FIRST_SEED."""
+
 LEDGER = (
     Edit("lockstep/supervisor/ledger.py", "", (HERE / "ledger.py").read_text()),
     Edit(MAIN, "def supervise(", LEDGER_IMPORT),
@@ -105,7 +109,7 @@ def copy_checkout(checkout: Path, code: Path, edits: Sequence[Edit]) -> Side:
     for name in _list_files(checkout, ":!tests", ":!hunt"):
         (code / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(checkout / name, code / name, follow_symlinks=False)
-    for edit in (NO_DEADLINE, *edits):
+    for edit in (*ALWAYS, *edits):
         file = code / edit.file
         file.write_text(apply_edit(edit, file.read_text("utf-8") if file.exists() else ""), "utf-8")
     product = (file for part in (code / "sunder").iterdir() for file in (part, *part.glob("**/*")))

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from math import exp, hypot, inf, lgamma, log
+from math import exp, hypot, inf, lgamma, log, sqrt
 from random import Random
 from statistics import NormalDist, geometric_mean, stdev
 from typing import NamedTuple
@@ -53,14 +53,15 @@ def compare_yields(base: Sequence[Sample], head: Sequence[Sample], canaries: Seq
     random = Random(0)
 
     def estimate_error(jobs: Sequence[Sample]) -> float:
-        return stdev(
-            log(compute_yield(random.choices(jobs, k=len(jobs)), canaries)) for _ in range(RESAMPLES)
-        )
+        logs = (log(compute_yield(random.choices(jobs, k=len(jobs)), canaries)) for _ in range(RESAMPLES))
+        return stdev(logs) * sqrt(len(jobs) / (len(jobs) - 1))
 
     value = compute_yield(head, canaries) / compute_yield(base, canaries)
-    if min(len(base), len(head)) < JOBS_MIN:
+    if (fewest := min(len(base), len(head))) < JOBS_MIN:
         return Ratio(value, 0, inf)
-    spread = exp(NormalDist().inv_cdf(1 - TAIL) * hypot(estimate_error(base), estimate_error(head)))
+    z = NormalDist().inv_cdf(1 - TAIL)
+    t = z + (z**3 + z) / (4 * (fewest - 1))  # approximates Student's quantile
+    spread = exp(t * hypot(estimate_error(base), estimate_error(head)))
     return Ratio(value, value / spread, value * spread)
 
 
