@@ -23,6 +23,7 @@ again only if the code or S has changed. It needs lockstep, Go, and the right to
 """
 
 import argparse
+import signal
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -67,6 +68,9 @@ def main() -> None:
     parser.add_argument("--campaigns", type=int)
     parser.add_argument("--seconds", type=int)
     options = parser.parse_intermixed_args()
+    signal.signal(
+        signal.SIGTERM, signal.default_int_handler
+    )  # ends the campaigns too, which have no deadline
     instrument = INSTRUMENTS[options.instrument]
     known = {each.name: each for each in instrument.subjects}
     if unknown := {*options.subjects} - {*known}:
