@@ -28,6 +28,7 @@ class _CasRegister(PassThrough, frozen=True, kw_only=True):
     _CasRegister,
     checkers=("linearizability", "availability", "logs"),
     values={"get": None, "put": int, "cas": tuple[int, int]},
+    allows_large_values=True,
     empty_at_first=True,
     final_f="get",
     generation_operations_max=20_000,

@@ -52,6 +52,7 @@ class _Log(PassThrough, frozen=True, kw_only=True):
     _Log,
     checkers=("partitioned_log", "availability", "logs"),
     values={"send": int, "poll": None, "assign": list[str]},
+    allows_large_values=True,
     final_f="poll",
     reads=frozenset({"poll"}),
     named=partitions,

@@ -107,6 +107,7 @@ class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     empty_at_first: bool = False
     generation_operations_max: int = 0
     values_grow: bool = False
+    allows_large_values: bool = False
     priority: int = 0
     content: Content = Content()
     canary_operations: tuple[CanaryOperations, ...] = ()
@@ -169,6 +170,7 @@ class Fields(TypedDict, total=False):
     needs: tuple[str, ...]
     empty_at_first: bool
     values_grow: bool
+    allows_large_values: bool
     priority: int
     content: Content
     canary_operations: tuple[CanaryOperations, ...]

@@ -45,6 +45,7 @@ class _Queue(PassThrough, frozen=True, kw_only=True):
     _Queue,
     checkers=("queue", "availability", "logs"),
     values={"enqueue": int, "dequeue": None, "drain": None},
+    allows_large_values=True,
     final_f="drain",
     named=lambda options: [KEY],
     invoker_type=_Invoker,

@@ -38,6 +38,7 @@ class _Register(StoreWorkload, frozen=True, kw_only=True):
         "logs",
     ),
     values={"put": int, "delete": int, "get": None},
+    allows_large_values=True,
     needs=("read", "write"),
     empty_at_first=True,
     final_f="get",

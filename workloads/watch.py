@@ -62,6 +62,7 @@ class _Watch(PassThrough, frozen=True, kw_only=True):
     _Watch,
     checkers=("watch", "availability", "logs"),
     values={"put": int, "delete": None, "watch": int},
+    allows_large_values=True,
     needs=("write", "watch"),
     empty_at_first=True,
     final_f="watch",

@@ -75,6 +75,8 @@ class Workload:
     """If clients can move to new keys at any time, the most operations for ten keys (workloads/keys.py). Otherwise 0."""
     values_grow: bool = False
     """Whether each operation on a key costs more than the one before, so that keys must retire even in a run of a minute."""
+    allows_large_values: bool = False
+    """Whether the database only stores and compares its numbers, so that long text can stand for them (large_values.py)."""
     calls_per_operation: int = 1
     """About how many requests one operation makes."""
     priority: int = 0

@@ -53,6 +53,7 @@ def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
     others = {
         SEPARATION: any(each in SEPARATIONS for each in drawn.nemesis),
         "weather": bool(drawn.weather) and not asked.weather,
+        "large values": bool(drawn.large_values) and not asked.large_values,
         UNSYNCED_START: loses_power and drawn.synced_start is False and asked.synced_start is None,
         HARSH_FILE_SYSTEM: loses_power and drawn.file_system == Settings().file_system,
         BROKEN_NODES: drawn.replace_broken_nodes is None and can_replace_nodes(drawn),

@@ -148,6 +148,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     preload_mb: Annotated[
         int, Help("amount of data to write to the database before the test, such as 2GB", high=1_000_000)
     ] = 0
+    large_values: Annotated[
+        bool | None,
+        Help("write some values as long text, up to the database's `value_bytes_max`", by_file=True),
+    ] = None
 
     of_world: tuple[tuple[str, str | int | float | bool], ...] = ()
     """The options that worlds declare themselves, if they differ from their defaults, sorted by key."""

@@ -30,6 +30,7 @@ OUTAGES = frozenset({*_ABSENCES, "client", "network", "slow-disk", "throttle"})
 OUTAGE = "outage"
 
 UNSYNCED_START = "unsynced_start"
+LARGE_VALUES = "large_values"
 
 KNOBS = "knobs"
 """The name for all internal constants of the built-in store, such as `merkle.BULK_MAX`."""
@@ -108,6 +109,8 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
     tuning = {name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())}
     if risks_first_files(settings, schedule):
         tuning[UNSYNCED_START] = "true"
+    if settings.large_values:
+        tuning[LARGE_VALUES] = "true"
     return Conditions(
         faults=tuple(sorted(list_faults(schedule))),
         tuning=tuning,

@@ -52,7 +52,7 @@ GROUPS = {
     "Faults": "nemesis rounds nemesis_interval faults dense weather failpoints file_system synced_start "
     "replace_broken_nodes creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
-    "Clients": "time recovery_time rate concurrency keys hold preload",
+    "Clients": "time recovery_time rate concurrency keys hold preload large_values",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
     "Results": "seed date reseed runs verbose as_json dry_run config names helps",
 }

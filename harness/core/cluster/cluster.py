@@ -171,8 +171,13 @@ class RunningCluster(Cluster):
             node = self.world.nodes[number % len(self.world.nodes)]
         return node, (lambda _: find(node)) if share == "none" else self.choose_leader_node
 
-    def open_connection(self, workload: str, node: str, process: str, slot: int = 0) -> DriverConnection:
-        """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names."""
+    def open_connection(
+        self, workload: str, node: str, process: str, slot: int = 0, *, pads: bool = True
+    ) -> DriverConnection:
+        """Returns the connection of a process that belongs to this node. Workers have numbers, and others have names.
+
+        Without `pads`, values pass unchanged even in a run with large values.
+        """
         test = self.test
         # After an operation without an answer, the client continues under a new process number, but with the same node.
         number = int(process) % test.concurrency if process.isdecimal() else None
@@ -189,6 +194,7 @@ class RunningCluster(Cluster):
             drained=self._drained,
             understood=self.understood,
             suffix=self.suffix,
+            value_bytes_max=test.value_bytes_max if pads else 0,
         )
         if number is None:
             return connect()

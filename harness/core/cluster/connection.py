@@ -31,7 +31,7 @@ from sunder.harness.core.spec.client import NUMBERS, STREAMS, Client, Node, desc
 from sunder.harness.core.spec.properties import Property, Violated
 from sunder.harness.core.spec.transport import Transport
 from sunder.history.errors import GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE
-from sunder.workloads import find_workload
+from sunder.workloads import find_workload, large_values
 from sunder.workloads.connection import METHODS, Compacted, Definite, Delivery, Indefinite, Siblings, Value
 
 NO_LEADER = f"{NO_CONNECTION}: no node says that it leads"
@@ -62,6 +62,7 @@ class DriverConnection:
         suffix: str = "",
         number: int | None = None,
         watcher: Watcher | None = None,
+        value_bytes_max: int = 0,
     ) -> None:
         """`choose` decides which node gets the next request. It receives the node that the client is connected to, and
         returns None if no node can be used. `connect` makes the client's `transport` to a node.
@@ -70,12 +71,14 @@ class DriverConnection:
         interrupted `drain` has already taken, so that the next `drain` can return them. `understood` contains the
         methods that have already returned a correct answer. If the workload needs new keys in each run, `suffix` is
         added to all keys. `number` becomes the number of the client. By default, each connection gets a new one.
-        `watcher` has the streams that serve this client's watches, if it has any.
+        `watcher` has the streams that serve this client's watches, if it has any. With `value_bytes_max`, some
+        numbers are sent as large values, if the workload allows that.
         """
         self.hold_ns = 0
         self._workload = find_workload(workload)
         self._contexts = takes(kind, "write", "context")
         self._compares = self._workload.writes_by_cas and not self._contexts
+        self._value_bytes_max = value_bytes_max if large_values.suits(self._workload, kind) else 0
         self._connect = connect
         self._transport: Transport | None = None
         self._drained = {} if drained is None else drained
@@ -256,7 +259,10 @@ class DriverConnection:
         for name, wish in wishes.items():
             if wish is not None and takes(self._kind, method, name):
                 taken[name] = wish
-        answer = self._read_answer(method, sent, await self._ask(method, *sent, **taken))
+        padded = sent
+        if self._value_bytes_max and method in large_values.WRITES:
+            padded = [sent[0], *(large_values.pad(each, self._value_bytes_max) for each in sent[1:])]
+        answer = self._read_answer(method, sent, await self._ask(method, *padded, **taken))
         if answer is False:
             raise Definite(f"`{method}` {UNCHANGED}", error_class="unchanged")
         if method == "txn":
@@ -285,7 +291,7 @@ class DriverConnection:
             )
         if answer and answer is not True:  # empty answers and True do not prove that the method is correct
             self._understood.add(method)
-        return answer
+        return large_values.unpad(answer, self._value_bytes_max) if self._value_bytes_max else answer
 
     async def _ask(self, method: str, /, *arguments: Any, **keywords: Any) -> Any:
         """Calls a method of the client. If the method raises an exception, raises Definite or Indefinite instead."""

@@ -108,7 +108,7 @@ class _Values:
     """Writes and reads large values under plain keys, whatever the workload is. Each operation has the number of its value."""
 
     def __init__(self, session: Session, process: str, node: str) -> None:
-        self._connection: Connection = session.cluster.open_connection("register", node, process)
+        self._connection: Connection = session.cluster.open_connection("register", node, process, pads=False)
         self._seed = session.test.seed
 
     def prepare(self, op: Op) -> Op:

@@ -168,7 +168,7 @@ class Replication(Part):
 
 
 class Tolerance(Part):
-    """Which faults the database tolerates, and how it may react to them."""
+    """Which faults and values the database tolerates, and how it may react to them."""
 
     survives: tuple[str, ...] = ()
     """The faults among `wipe`, `rollback`, `rot` and `fsync` after which the guarantees still hold."""
@@ -185,6 +185,9 @@ class Tolerance(Part):
     """Whether the others must accept writes while any one of three or more nodes is away. Dense rounds test this."""
     no_failover_if: tuple[str, ...] = ()
     """The exceptions to `fails_over`: a node that sends but does not receive (`deaf`), or whose fsync hangs (`hung-disk`)."""
+    value_bytes_max: int = 0
+    """The size of the largest value that the database and its client accept as text. Some jobs of a campaign then write
+    values up to this size. By default, sunder writes only short values."""
 
 
 class Diagnostics(Part):

@@ -117,6 +117,8 @@ class Test:
     """The maximum time for which clients hold a lock, or keep a transaction open."""
     preload_mb: int = 0
     """The amount of data to write before the first operation."""
+    large_values: bool = False
+    """Whether clients write some values as long text, up to the database's `value_bytes_max`."""
     outage_max_seconds: float | None = None
     """The maximum time for which a fault may leave all clients without service."""
     convergence_max_seconds: float | None = None
@@ -295,6 +297,11 @@ class Test:
         usual_seconds = timing.nemesis_interval_seconds
         scale = (self.nemesis_interval_seconds or usual_seconds) / usual_seconds
         return max(1_000_000, int((timing.election_seconds or usual_seconds / 5) * scale * 1e9))
+
+    @property
+    def value_bytes_max(self) -> int:
+        """The limit for large values, or 0 if this test has none."""
+        return Tolerance.of(self.database).value_bytes_max if self.large_values else 0
 
     @property
     def weather_ns(self) -> int:

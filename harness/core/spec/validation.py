@@ -23,7 +23,8 @@ from sunder.machine.disk.file_systems import RULES
 from sunder.nemeses.fault import FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
 from sunder.nemeses.harm import DISK_ERRORS
 from sunder.nemeses.membership import MEMBERS_MIN
-from sunder.workloads import REGISTER, WORKLOADS
+from sunder.workloads import REGISTER, WORKLOADS, large_values
+from sunder.workloads.large_values import BYTES_MAX, SECTOR_BYTES
 from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.several import Several, overlap, parts_of
 from sunder.workloads.workload import Options
@@ -57,6 +58,15 @@ def _of_workload(test: Test) -> Iterator[str]:
         yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(declaration.list_workloads(database))}"
     if test.hold_seconds and not isinstance(workload, PassThrough):
         yield f"--hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
+    if test.large_values and not test.value_bytes_max:
+        yield (
+            f"--large-values needs to know the largest text that {database.name} and its client accept: "
+            "declare it, as in `tolerance: {value_bytes_max: 100000}`"
+        )
+    if test.large_values and not any(
+        large_values.suits(each, database.client) for each in parts_of(workload)
+    ):
+        yield f"--large-values has no effect in the workload {workload.name}: leave it out, or use --workload register"
 
 
 def find_mistakes(test: Test) -> Iterator[str]:
@@ -78,6 +88,9 @@ def find_mistakes(test: Test) -> Iterator[str]:
         yield from (
             f"{name} names an {refuse_unknown(kind, each, known)}" for each in names if each not in known
         )
+    size = Tolerance.of(database).value_bytes_max
+    if size and not SECTOR_BYTES <= size <= BYTES_MAX:
+        yield f"{name} cannot have value_bytes_max = {size}: choose from {SECTOR_BYTES} to {BYTES_MAX}, or leave it out"
     if Deployment.of(database).start_order not in START_ORDERS:
         yield f"{name} has an {refuse_unknown('start_order', Deployment.of(database).start_order, START_ORDERS)}"
     if not (Replication.of(database).standbys_serve or has_leader(database.client)):

@@ -23,7 +23,13 @@ from sunder.harness.core.spec.declaration import list_refused_faults
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.judging.prefix_judge import can_judge_early
-from sunder.harness.reproduce.conditions import MILDER, UNSYNCED_START, list_faults, risks_first_files
+from sunder.harness.reproduce.conditions import (
+    LARGE_VALUES,
+    MILDER,
+    UNSYNCED_START,
+    list_faults,
+    risks_first_files,
+)
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
@@ -217,6 +223,10 @@ def find_needs(s: Shrinker) -> None:
         synced = replace(s.best, config={**s.best.config, "synced_start": True})
         if not s.consider(synced, "a synced start", replace(s.settings, synced_start=True)):
             s.needed_settings |= {UNSYNCED_START}
+    if s.settings.large_values:
+        short = replace(s.best, config={**s.best.config, LARGE_VALUES: False})
+        if not s.consider(short, "short values", replace(s.settings, large_values=False)):
+            s.needed_settings |= {LARGE_VALUES}
     _reset_settings(s, edits.list_tuning(s.best))
 
 

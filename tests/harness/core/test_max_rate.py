@@ -188,6 +188,7 @@ def run(kind: type[sunder.Client], workload: str = "register", **more: Any) -> s
     class Single(sunder.Database):
         client = kind
         port = 1
+        tolerance = sunder.Tolerance(value_bytes_max=5_000)
         command = lambda self, node, nodes: "true"  # noqa: E731
 
     settings: dict[str, Any] = {"rate": math.inf, "time_seconds": 1.5, "concurrency": 4, "lean": True, **more}
@@ -251,6 +252,13 @@ def test_a_replay_runs_its_clients_where_the_run_did() -> None:
     run(Register, schedule=schedule)
     [pid] = [pid for f, value, pid, _ in server.calls if (f, value) == ("write", 77)]
     assert pid != os.getpid()
+
+
+@pytest.mark.slow
+def test_clients_in_other_processes_write_and_read_large_values() -> None:
+    result = run(Register, large_values=True, time_seconds=0.5, lean=False)
+    assert not result.anomalies
+    assert any(isinstance(value, str) and pid != os.getpid() for _, value, pid, _ in server.calls)
 
 
 class Hanging(Register):

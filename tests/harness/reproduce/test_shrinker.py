@@ -16,6 +16,7 @@ from sunder.harness.core import execution
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import shrinking
+from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.shrinking import SIMULATOR_SEEDS, Shrunk, passes, shrink
 from sunder.harness.reproduce.shrinking.oracle import GONE, Failing, Oracle
@@ -302,6 +303,15 @@ def test_a_power_loss_gets_a_synced_start_if_the_failure_allows_it() -> None:
     s.settings = replace(SETTINGS, synced_start=False)
     passes.find_needs(s)
     assert s.settings.synced_start and s.best.config == {"synced_start": True}
+
+
+@pytest.mark.parametrize("is_needed", [True, False])
+def test_large_values_stay_only_if_the_failure_needs_them(is_needed: bool) -> None:
+    s, _ = start(make(1), lambda _: not is_needed)
+    s.settings = replace(SETTINGS, large_values=True)
+    passes.find_needs(s)
+    needs = ("large_values",) if is_needed else ()
+    assert find_conditions(s.settings, s.best).words == tuple(s.needed_settings) == needs
 
 
 @pytest.mark.parametrize(

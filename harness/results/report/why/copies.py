@@ -183,6 +183,12 @@ class Ledger:
         hit = [each for each in own if each.start < event.offset + event.size and event.offset < each.end]
         _destroy([each for each in hit if (each.start, each.end) not in spans], at)
         spans -= {(each.start, each.end) for each in hit}
+        if event.kind == "loss":  # the beginning of a torn value is no copy
+            spans = {
+                (start, end)
+                for start, end in spans
+                if not any(each.start == start and end < each.end for each in hit)
+            }
         if event.target.endswith(UNLINKED):
             holder.nameless = at if exact and holder.nameless is None else holder.nameless
             return

@@ -8,11 +8,13 @@ import re
 from collections.abc import Iterable, Iterator
 
 from sunder.harness.results.wording import plain
+from sunder.workloads import large_values
 
 GAP_BYTES_MAX = 120
 
 _TEXT = re.compile(rb"[ -~\r\n\t]*")
 _NUMBER_OR_WORD = re.compile(rb"[\w-]")
+_LARGE = re.compile(large_values.FORM.encode())
 
 
 class Pattern:
@@ -22,6 +24,8 @@ class Pattern:
     [(31, 38)]
     >>> Pattern("k7", [41]).locate(b"\x0a\x02k7\x12\x02410")
     [(2, 8)]
+    >>> Pattern("k7", [41]).locate(b"\x0a\x02k7\x12\x80\x10large.41.abc")
+    [(2, 19)]
     """
 
     def __init__(self, key: object, values: Iterable[object] = ()) -> None:
@@ -38,12 +42,16 @@ class Pattern:
         return len({*self._any_key.findall(content)})
 
     def locate(self, content: bytes) -> list[tuple[int, int]]:
-        """Returns the start of each such key, and the end of its value."""
+        """Returns the start of each such key, and the end of its value. A large value ends with its padding."""
         found: list[tuple[int, int]] = []
         for start, end in self._find_keys(content):
             other = self._any_key.search(content, end, end + GAP_BYTES_MAX)
             for value in self._value.finditer(content, end, other.start() if other else end + GAP_BYTES_MAX):
-                if _is_value(content, end, *value.span()):
+                large = _LARGE.match(content, value.start() - len(large_values.PREFIX))
+                if large and large.span(1) == value.span() and not _ends_record(content[end : large.start()]):
+                    found.append((start, large.end()))
+                    break
+                if not large and _is_value(content, end, *value.span()):
                     found.append((start, value.end()))
                     break
         return found
@@ -70,9 +78,14 @@ def _is_value(content: bytes, key_end: int, start: int, end: int) -> bool:
         return False
     if not _TEXT.fullmatch(gap):  # a short value may be there by chance
         return gap.endswith((b"\0", b'"'))
-    ends_line = b"\n" in gap.replace(b"\r\n", b"") and bool(gap.strip())
     is_size = gap.endswith((b"$", b"*", b"."))  # a length in RESP, or a part of a time
-    return not (ends_line or is_size or _closes_bracket(gap))
+    return not (is_size or _ends_record(gap))
+
+
+def _ends_record(gap: bytes) -> bool:
+    """Whether the bytes between a key and a value are text that separates them."""
+    ends_line = b"\n" in gap.replace(b"\r\n", b"") and bool(gap.strip())
+    return bool(_TEXT.fullmatch(gap)) and (ends_line or _closes_bracket(gap))
 
 
 def _closes_bracket(text: bytes) -> bool:

@@ -26,6 +26,7 @@ class Job(NamedTuple):
     workload: str
     options: Options
     suffix: str
+    value_bytes_max: int
     understood: set[str]
     """The client's methods that have returned a correct answer."""
     zero_ns: int

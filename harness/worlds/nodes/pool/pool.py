@@ -337,6 +337,7 @@ class Pool:
             test.workload.name,
             test.workload_options,
             cluster.suffix,
+            test.value_bytes_max,
             cluster.understood,
             zero_ns,
             routes,

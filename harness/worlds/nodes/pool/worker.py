@@ -250,6 +250,7 @@ class _Worker:
                 workload=part.name,
                 understood=job.understood,
                 suffix=job.suffix,
+                value_bytes_max=job.value_bytes_max,
                 number=job.concurrency * parts_of(workload).index(part) + self._number,
             )
             connection.announce = self._announce

@@ -257,11 +257,24 @@ def test_a_copy_that_may_live_on_is_not_called_destroyed(events: list[Event]) ->
         (b'{"Key":"k7","Value":"5"},{"Index":41}', False),
         (b"k7 5\nindex 41", False),
         (b'"k7":"5","k8":"41"', False),
+        (b'{"Key":"k7","Value":"large.41.abc"}', True),
+        (b"\x0a\x02k7\x12\x80\x31large.41.abc", True),
+        (b"k7 large.141.abc", False),
+        (b"k7 5\nlarge.41.abc", False),
     ],
 )
 def test_a_value_is_a_copy_only_beside_its_own_key(content: bytes, is_copy: bool) -> None:
     found = explain([*COPIED, write(1_500, "n2", "wal", content), *GET])
     assert ("no copy was seen on n2" not in found.clues[1]) == is_copy
+
+
+@pytest.mark.parametrize(("kind", "offset"), [("truncate", 600), ("loss", 100)])
+def test_a_large_value_that_has_lost_its_end_is_no_copy(kind: str, offset: int) -> None:
+    record = b"set k7 large.41." + b"x" * 1_000
+    stored = [write(1_003, "n3", "wal", record, 100), act(1_004, "sync", "n3", "wal")]
+    torn = act(2_000, kind, "n3", "wal", record[:500] + bytes(516), offset=offset, size=len(record))
+    found = explain([*COPIED[:-2], *stored, torn, *GET])
+    assert "Then only n1 had it." in found.clues[0]
 
 
 @pytest.mark.parametrize(
