@@ -14,7 +14,7 @@ from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_memory_limit, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
-from sunder.harness.config.objects import read_tuning
+from sunder.harness.config.objects import make_test, read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
@@ -27,7 +27,8 @@ from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.harness.results.wording import count
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
-from sunder.workloads import find_workload
+from sunder.workloads import find_workload, large_values
+from sunder.workloads.connection import METHODS
 
 LISTED_MAX = 40
 
@@ -147,8 +148,11 @@ def conclude(
 def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) -> None:
     left = shrunk.schedule.events
     instead = dict(zip(map(id, left), shrunk.instead, strict=False))
+    bytes_max = make_test(settings).value_bytes_max
     for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
-        screen.prose(f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}")
+        screen.prose(
+            f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}{_note_size(event, bytes_max)}"
+        )
         if id(event) in instead:
             screen.prose(f"{'':15}without it {instead[id(event)]}")
     if len(left) > LISTED_MAX:
@@ -163,6 +167,16 @@ def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) ->
         )
         for line in pins.describe():
             screen.prose(f"{'':8}{line}")
+
+
+def _note_size(event: TimedOp | TimedFault, bytes_max: int) -> str:
+    """Returns the size of the value that an operation writes, if that is large."""
+    if not (
+        bytes_max and isinstance(event, TimedOp) and METHODS.get(event.f, event.f) in large_values.WRITES
+    ):
+        return ""
+    written = large_values.pad(event.value[-1] if event.f == "cas" else event.value, bytes_max)
+    return f" (as {len(written):,} bytes)" if isinstance(written, str) else ""
 
 
 def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:
