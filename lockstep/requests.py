@@ -207,6 +207,10 @@ class Supervisor(Protocol):
 
     # The network
 
+    def count_packets(self) -> int:
+        """Returns how often the controller's machine has tried to connect or to send."""
+        ...
+
     def list_ports(self, node: str) -> list[int]:
         """Returns the TCP ports on which the node listens for other machines."""
         ...

@@ -9,7 +9,8 @@ import sys
 import threading
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from functools import cached_property, partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -507,36 +508,49 @@ class _Thread:
     """
 
     def __init__(self) -> None:
-        self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[asyncio.Future[Any] | None, Callable[[], Any]] | None] = SimpleQueue()
         self._started = False
 
     async def run(self, function: Callable[[], Any]) -> Any:
         if not self._started:
             self._started = True
             threading.Thread(target=self._work, name=sockets.THREAD, daemon=True).start()
-        done = Future[Any]()
+        done = asyncio.get_running_loop().create_future()
         self._calls.put((done, function))
-        return await asyncio.wrap_future(done)
+        return await done
 
     def end(self, *last_calls: Callable[[], Any]) -> None:
         """Makes these calls after the current one, and ends the thread."""
         for call in last_calls:
-            self._calls.put((Future(), call))
+            self._calls.put((None, call))
         self._calls.put(None)
 
     def _work(self) -> None:
         while (call := self._calls.get()) is not None:
             done, function = call
-            if not done.set_running_or_notify_cancel():
+            if done and done.cancelled():
                 continue
+            result = problem = None
             try:
-                done.set_result(function())
+                result = function()
             except BaseException as raised:
                 # Wrap exceptions that a coroutine cannot raise, or that would cancel it.
                 usable = isinstance(raised, Exception) and not isinstance(
                     raised, StopIteration | CancelledError
                 )
-                done.set_exception(raised if usable else RuntimeError(describe(raised)))
+                problem = raised if usable else RuntimeError(describe(raised))
+            if done and not done.cancelled():
+                with suppress(RuntimeError):  # the loop is closed
+                    done.get_loop().call_soon_threadsafe(_finish, done, result, problem)
+
+
+def _finish(done: asyncio.Future[Any], result: Any, problem: BaseException | None) -> None:
+    if done.cancelled():
+        return
+    if problem is None:
+        done.set_result(result)
+    else:
+        done.set_exception(problem)
 
 
 def with_suffix(method: str, arguments: Sequence[Any], suffix: str) -> Sequence[Any]:

@@ -11,7 +11,7 @@ import socket
 import sys
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
@@ -60,6 +60,7 @@ class _Traffic:
 
 
 _traffic = _Traffic()
+_counters: list[Callable[[], int]] = []
 
 _seen: set[tuple[str, int]] = set()
 """The hosts and ports to which this process has connected since the last call of `watch`."""
@@ -123,8 +124,15 @@ class Call(NamedTuple):
             _traffic.unsent = _traffic.unsent or method
 
 
+def count_packets_with(counter: Callable[[], int]) -> None:
+    """Replaces the kernel's counters in this process, for a world that has a cheaper one."""
+    _counters[:] = [counter]
+
+
 def _count_packets() -> int:
     """Returns how many IP packets this machine has sent, or 0 if this is unknown."""
+    if _counters:
+        return _counters[0]()
     count = 0
     with suppress(OSError, ValueError):
         names, numbers = map(str.split, _read_counters("snmp").splitlines()[:2])
