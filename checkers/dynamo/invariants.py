@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude
@@ -92,7 +93,7 @@ def _anomaly(history: History, probe: Operation) -> Anomaly | None:
         )
     steps: list[Step] = [(probe, "what the nodes had stored at that moment" if broken.stored else broken.why)]
     steps += [(op, "the affected write") for op in writes]
-    before = [op for op in history.nemesis if op.index < probe.index and not op.invoke.meta.get("heal")]
+    before = [op for op in timeline_of(history).faults if op.index < probe.index]
     context: list[Step] = [(op, "the last fault before this") for op in before[-1:]]
     text = message.format(node=probe.node, what=what, why=broken.why)
     return anomaly(broken.kind, probe.key, text, steps, context=context)

@@ -35,6 +35,17 @@ def is_write(op: Operation) -> bool:
     return kind_of(op) not in (*READS, *MAY_CHANGE_NOTHING)
 
 
+def get_written_value(op: Operation) -> Any:
+    """Returns the value that a put, add or compare-and-set writes. Returns None for all other operations."""
+    match op.f:
+        case "put" | "add":
+            return op.invoke.value
+        case "cas":
+            return op.invoke.value[1]
+        case _:
+            return None
+
+
 def identify_client(header: Header, process: Process) -> Process:
     """Returns the client of a process. After an operation without an answer, a client continues under a new number."""
     clients = header.config.get("concurrency")

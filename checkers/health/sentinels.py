@@ -6,8 +6,8 @@ A run makes this true by writing sentinels (harness/core/rounds/sentinels.py). I
 from collections.abc import Iterator
 
 from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.health.steps import as_list, evidence, family_of, seen_after
-from sunder.checkers.registers.model import get_written_value
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.harm import Harm
 

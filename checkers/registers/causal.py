@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.transactions import transaction

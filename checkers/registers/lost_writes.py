@@ -19,8 +19,9 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.guarantees import Losses
+from sunder.checkers.health.episodes import timeline_of
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
-from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import (
     UNORDERED,
     Overwrites,
@@ -45,7 +46,7 @@ from sunder.checkers.verdict import (
     value_text,
 )
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import READER, SETTLE
+from sunder.history.op import READER
 
 
 class LossCounts(msgspec.Struct):
@@ -199,6 +200,7 @@ class _FinalState:
     """What was observed on the nodes after the heal."""
 
     def __init__(self, history: History) -> None:
+        self._history = history
         self.stages = [stage(history, name) for name in STAGES]
         # The last stage in which any node was observed.
         self.last = next((s for s in reversed(self.stages) if s.replicas or s.hints), Stage({}, {}))
@@ -206,8 +208,12 @@ class _FinalState:
         hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
         self.pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
         self.unseen = silent_hint_holders(history)
-        self.first_fault = next((op.index for op in history.nemesis if op.f != SETTLE), NEVER)
         self._stores: set[str] = set() if history.header.has_quorums else _final_nodes(history)
+
+    @property
+    def first_fault(self) -> int:
+        """The event at which the first fault began that may have taken effect, or NEVER."""
+        return next((op.index for op in timeline_of(self._history).faults), NEVER)
 
     def snapshots(self, graph: Graph) -> Iterator[Reply]:
         """Returns the operations that show which values are left: the final reads, latest first, and then the last

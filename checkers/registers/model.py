@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple, Self
 import msgspec
 
 from sunder.checkers.guarantees import RegisterGuarantee
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.search import Call, Configuration, Object
 from sunder.checkers.verdict import Anomaly, Step, anomaly, impossible_value, several_values, value_text
 from sunder.history.history import NEVER, Operation
@@ -138,17 +139,6 @@ def register(
         if what != NO_ACCESS:
             calls.append(Call(op, op.index, op.end, what, reads_only=what.reads_only))
     return Register(key, calls, guarantee.first(key)), list(found.values())
-
-
-def get_written_value(op: Operation) -> Any:
-    """Returns the value that a put, add or compare-and-set writes. Returns None for all other operations."""
-    match op.f:
-        case "put" | "add":
-            return op.invoke.value
-        case "cas":
-            return op.invoke.value[1]
-        case _:
-            return None
 
 
 def access(op: Operation, guarantee: RegisterGuarantee) -> Access:

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.verdict import (
     Anomaly,
     Step,

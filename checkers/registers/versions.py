@@ -15,7 +15,8 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
-from sunder.checkers.registers.model import KINDS, get_written_value
+from sunder.checkers.health.operations import get_written_value
+from sunder.checkers.registers.model import KINDS
 from sunder.checkers.verdict import Anomaly, anomaly
 from sunder.history.history import History, Operation
 

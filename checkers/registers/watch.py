@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history.history import NEVER, History, Malformed, Operation

@@ -16,8 +16,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from sunder.checkers.health.episodes import Span, timeline_of
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.health.steps import describe_failpoint
-from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import (
     LOST,

@@ -4,8 +4,8 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, cast
 
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.observations import find_primaries
-from sunder.checkers.registers.model import get_written_value
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, readable, value_text
 from sunder.checkers.witness.subhistory import Source

@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
 from sunder.checkers.witness.explanation import EDGE_MEANING
 from sunder.checkers.witness.subhistory import Cut, Source, TooLargeToCut

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.verdict import Anomaly, Checker, get_guarantee_options
 from sunder.history.compiled import NoColumns

@@ -149,7 +149,8 @@ def test_a_broken_invariant_names_the_latest_writes_before_it(scene: list[Events
 def test_a_broken_invariant_shows_the_last_fault_before_it() -> None:
     kill = call(NEMESIS, "kill", {"fault": "kill", "nodes": ["n1"]}, family="kill")
     restart = call(NEMESIS, "restart", {"fault": "restart", "nodes": ["n1"]}, family="kill", heal=True)
-    [found] = judge("invariants", kill, restart, kill, restart, broken(), kill).anomalies
+    settle = call(NEMESIS, "settle", None)
+    [found] = judge("invariants", kill, restart, kill, restart, settle, broken(), kill).anomalies
     assert found.context == (4,)
 
 

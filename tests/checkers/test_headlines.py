@@ -53,19 +53,22 @@ def test_the_most_common_kind_of_loss_comes_first() -> None:
 
 
 LOST = "Lost write: `put 1` to x (event 0) was acknowledged, but "
+OVERWRITTEN = "the concurrent value 2 overwrote it; both should have been kept as siblings"
 UNNAMED = "it is gone: only concurrent values are left, and it should be their sibling"
 
 
 @pytest.mark.parametrize(
     ("between", "fate"),
     [
-        (put(2), "the concurrent value 2 overwrote it; both should have been kept as siblings"),
+        (put(2), OVERWRITTEN),
         (put(3) + put(2), UNNAMED),
         (put(3, outcome="info") + put(2), UNNAMED),
         ("nemesis invoke kill\nnemesis ok kill\n" + put(2), UNNAMED),
+        ("nemesis invoke kill\nnemesis fail kill\n" + put(2), OVERWRITTEN),
+        ("nemesis invoke heal-partition\nnemesis ok heal-partition\n" + put(2), OVERWRITTEN),
         (get() + put(2), UNNAMED),
     ],
-    ids=["only-write", "two-writes", "unanswered-write", "fault", "gone-before"],
+    ids=["only-write", "two-writes", "unanswered-write", "fault", "refused-fault", "heal", "gone-before"],
 )
 def test_a_put_is_blamed_only_if_nothing_else_explains_the_loss(between: str, fate: str) -> None:
     text = put(1) + between + get(2) + put(9) + get(9, final=True)

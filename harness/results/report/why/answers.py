@@ -5,8 +5,7 @@ from __future__ import annotations
 from itertools import islice
 from typing import NamedTuple
 
-from sunder.checkers.health.operations import READS
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import READS, get_written_value
 from sunder.harness.results.report.why.case import Case, Finding, list_values
 from sunder.harness.results.report.why.traffic import REACTION_NS, SEARCHED_MAX, Traffic
 from sunder.harness.results.report.why.values import Pattern

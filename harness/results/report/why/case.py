@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import chain, islice
 
-from sunder.checkers.health.operations import READS
-from sunder.checkers.registers.model import get_written_value
+from sunder.checkers.health.operations import READS, get_written_value
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import DATABASES
