@@ -12,6 +12,7 @@ import pytest
 import sunder
 from sunder.checkers.registers import version_graph
 from sunder.checkers.running import check_all
+from sunder.history import compiled
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -45,7 +46,12 @@ def written_and_deleted(rounds: int) -> History:
 
 
 @pytest.mark.slow
-def test_the_memory_of_the_checkers_grows_in_proportion_to_the_history() -> None:
+def test_the_memory_of_the_checkers_grows_in_proportion_to_the_history(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    # Only the long history would look for compiled kernels. That costs 8 MB once, whatever its length.
+    monkeypatch.setattr(compiled, "worthwhile", lambda events: False)
+
     def measure_peak(history: History) -> int:
         _ = history.client
         tracemalloc.start()
