@@ -37,8 +37,12 @@ STAGES = {
 UNLINKED = " (deleted)"
 """Linux adds this to the path of an open file that has lost its name."""
 ILLEGIBLE = (
-    "sunder cannot follow the copies of this write, because it finds no values in the nodes' files. They may be "
-    "compressed, encrypted, or written through memory. Turn that off, if the database can."
+    "sunder cannot follow the copies of this write, because it finds keys with their values in the files of too few "
+    "nodes. The files may be compressed, encrypted, or written through memory. Turn that off, if the database can."
+)
+UNKNOWN_FORMAT = (
+    "sunder cannot follow the copies of this write. The nodes' files seem to have keys and values, but sunder cannot "
+    "tell where each of them ends. Give the database a `Diagnostics.decode` that returns them as words."
 )
 
 _PLAIN = re.compile(rb"[ -~\t\r\n]*\0*")
@@ -259,9 +263,19 @@ def find(case: Case, answer: Finding) -> Finding:
         )
         if any(each.count_reached(in_files=in_files) >= required for each in chain([ledger], controls)):
             judged = _Copies(case, write, ledger, required)
-            return judged.find_in_files(answer) if in_files else judged.find_in_messages(answer)
+            return judged.find_in_files(answer) if in_files else judged.find_in_messages(answer, write)
     has_files = any(each.kind == "write" for each in case.events)
-    return replace(answer, lacks=[ILLEGIBLE] if has_files else [])
+    return replace(answer, lacks=[_describe_obstacle(case, write, required)] if has_files else [])
+
+
+def _describe_obstacle(case: Case, write: Operation, required: int) -> str:
+    """Says why the files show too few copies, both of this write and of its controls."""
+    for each in (write, *_list_controls(case, write)):
+        pattern = Pattern(each.key, [each.invoke.value])
+        events = (case.events[at] for at in case.traffic.between(each.invoke.time, each.end_ns + CONTROL_NS))
+        if len({e.node for e in events if e.kind == "write" and pattern.may_match(e.content)}) >= required:
+            return UNKNOWN_FORMAT
+    return ILLEGIBLE
 
 
 class _Copies:
@@ -273,10 +287,9 @@ class _Copies:
         self._acknowledgement = answers.find_origin(case, write)
         self._last = ledger.period.stop - 1 if ledger.period else 0
 
-    def find_in_messages(self, answer: Finding) -> Finding:
+    def find_in_messages(self, answer: Finding, write: Operation) -> Finding:
         """Without legible files, a node surely has no copy only if it has not received the value, or has written nothing."""
         events = self._events
-        lacks = [ILLEGIBLE] if any(events[at].kind == "write" for at in self._ledger.period) else []
         exits = [at for node in self._ledger.holders if (at := self._find_forgetting(node)) is not None]
         reached = self._ledger.count_reached(in_files=False) - len(exits)
         if reached < self._required and (early := self._accuse_acknowledgement()):
@@ -288,6 +301,8 @@ class _Copies:
             return self._add_copies(
                 replace(early, clues=[*early.clues, *ended], events=[*early.events, *exits])
             )
+        has_files = any(events[at].kind == "write" for at in self._ledger.period)
+        lacks = [_describe_obstacle(self._case, write, self._required)] if has_files else []
         return self._add_copies(replace(answer, lacks=lacks))
 
     def _find_forgetting(self, node: str) -> int | None:

@@ -128,12 +128,13 @@ def explain(
             )
         ],
     )
-    if finding.life and finding.life.rows:
-        return found
-    story = Story(case, finding, faults, list_leaders(run, evidence))
-    rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]) - 1)
-    rows = story.list_rows({each.template for each in comparison.kinds}, rows_max)
-    return msgspec.structs.replace(found, story=rows)
+    if not (finding.life and finding.life.rows):
+        story = Story(case, finding, faults, list_leaders(run, evidence))
+        rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]) - 1)
+        rows = story.list_rows({each.template for each in comparison.kinds}, rows_max)
+        found = msgspec.structs.replace(found, story=rows)
+    failures = case.traffic.describe_decoder_failures()  # only now, because the story decodes too
+    return msgspec.structs.replace(found, lacks=[*found.lacks, failures]) if failures else found
 
 
 def find_moment(case: Case, finding: Finding) -> Moment | None:

@@ -9,13 +9,13 @@ import re
 from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from functools import cache, cached_property
 from itertools import islice
+from traceback import format_exception_only
 
 from sunder.harness.results.report.why import payloads
 from sunder.harness.results.report.why.values import Pattern
-from sunder.harness.results.wording import cut
+from sunder.harness.results.wording import count, cut
 from sunder.history.capture import Event, WordedKind
 from sunder.history.errors import generalize
 from sunder.history.history import NEVER, Operation
@@ -24,7 +24,7 @@ SEARCHED_MAX, SAMPLE_MAX = 2_000, 5_000
 """A search decodes at most so many events, and a count of shapes takes a sample of this size."""
 REACTION_NS = 60_000_000
 """A node that runs reacts to its input within this time, even after a stall."""
-STEPS_MAX = 12
+STEPS_MAX, FAILURE_MAX = 12, 120
 RARE_SHARE = 0.2
 """A type of message is rare if the commonest one is five times as frequent."""
 
@@ -42,7 +42,7 @@ class Traffic:
         pauses: Sequence[Span],
         decode: Callable[[bytes], str | None],
     ) -> None:
-        self._decode = decode
+        self._decode, self._decodings, self._failures, self._first_failure = decode, 0, 0, ""
         self.events, self.nodes, self._pauses = events, nodes, pauses
         self.describe = cache(self._describe)
         self._list_completions = cache(self._find_completions)
@@ -50,12 +50,24 @@ class Traffic:
     def _describe(self, at: int) -> str:
         event = self.events[at]
         if (event.is_message or event.kind == "write") and event.content:
-            with suppress(
-                Exception
-            ):  # a user's decoder also gets parts of messages, and files that it does not know
+            self._decodings += 1
+            try:
                 if text := self._decode(event.content):
                     return text
+            except Exception as problem:  # it also gets parts of messages, and files that it does not know
+                self._failures += 1
+                self._first_failure = self._first_failure or format_exception_only(problem)[-1].strip()
         return payloads.describe(event.content)
+
+    def describe_decoder_failures(self) -> str:
+        """Says how often the database's `decode` has raised an exception so far. Returns "" if it never has."""
+        if not self._failures:
+            return ""
+        return (
+            f"The database's `decode` raised an exception in {self._failures:,} of {count(self._decodings, 'call')}, "
+            f"first `{cut(' '.join(self._first_failure.split()), FAILURE_MAX)}`. sunder has guessed what those bytes "
+            "mean. Mend `decode`, or let it return None for bytes that it does not know."
+        )
 
     def between(self, start_ns: int, end_ns: int) -> range:
         def time(event: Event) -> int:

@@ -37,6 +37,11 @@ class Pattern:
     def has_key(self, content: bytes) -> bool:
         return next(self._find_keys(content), None) is not None
 
+    def may_match(self, content: bytes) -> bool:
+        """Whether a value closely follows the key, even if both may be parts of longer words. That proves no copy."""
+        ends = (each.end() for each in re.finditer(re.escape(self.key), content))
+        return any(self._value.search(content, end, end + GAP_BYTES_MAX) for end in ends)
+
     def count_similar_keys(self, content: bytes) -> int:
         """Returns how many keys the bytes have that differ from this one only in their numbers, if at all."""
         return len({*self._any_key.findall(content)})

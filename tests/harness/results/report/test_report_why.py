@@ -3,7 +3,7 @@
 import gzip
 import html
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,8 +15,10 @@ from commands import printed, refused
 from hypothesis import given
 from hypothesis import strategies as st
 
+import sunder
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.configuration import screen_settings
+from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.results import unusual
@@ -132,6 +134,49 @@ def test_files_that_cannot_be_read_accuse_nobody_and_the_page_says_so() -> None:
     packed = [write(1_002, node, "wal", b"\xff\xfe") for node in ("n1", "n3")]
     found = explain([*PUT, *packed, act(2_000, "unlink", "n3", "wal"), *GET])
     assert found.clues[0] == ANSWER and "compressed, encrypted" in found.lacks[0]
+
+
+GLUED = [*PUT, *(write(1_002, node, "wal", b"\x07\0keys.k741\x1eG") for node in ("n1", "n3")), *GET]
+"""Only the length of the name says where the key ends, as in the files of NATS."""
+
+
+def use_decoder(monkeypatch: pytest.MonkeyPatch, decoder: Callable[[bytes], str | None]) -> None:
+    class Decoding(sunder.Diagnostics):
+        def decode(self, content: bytes) -> str | None:
+            return decoder(content)
+
+    class Own(sunder.Database):
+        diagnostics = Decoding()
+
+    monkeypatch.setitem(DATABASES.data, "own", Own)
+
+
+@pytest.mark.parametrize("sent", [[], [send(1_001, "n1>n3", b"copy k7 41", 1_002)]])
+def test_plain_files_of_an_unknown_format_are_not_called_compressed(sent: list[Event]) -> None:
+    [lack] = explain([*GLUED, *sent]).lacks
+    assert "`Diagnostics.decode`" in lack and "compressed" not in lack
+
+
+def test_a_decoder_shows_the_copies_in_files_of_an_unknown_format(monkeypatch: pytest.MonkeyPatch) -> None:
+    use_decoder(monkeypatch, lambda content: "set k7 41" if b"k741" in content else None)
+    found = explain(GLUED)
+    assert not found.lacks and "n1, n3 had written it" in found.clues[1]
+
+
+def test_the_page_says_once_that_a_decoder_has_raised(monkeypatch: pytest.MonkeyPatch) -> None:
+    calls = list[bytes]()
+
+    def decode(content: bytes) -> str:
+        calls.append(content)
+        if len(calls) > 1:
+            raise ValueError(f"call\n{len(calls)}")
+        return content.decode()
+
+    use_decoder(monkeypatch, decode)
+    found = explain([*COPIED, *GET])
+    [lack] = found.lacks
+    assert f"an exception in {len(calls) - 1} of {len(calls)} calls, first `ValueError: call 2`." in lack
+    assert found.clues[0] == ANSWER
 
 
 def test_a_write_that_was_acknowledged_too_early_accuses_the_node_that_did_so() -> None:
