@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from sunder.harness.common import progress
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import list_harsh_losses
 from sunder.harness.judging.result import AnomalyKey
 from sunder.harness.reproduce.conditions import name_fault
@@ -23,7 +24,7 @@ from sunder.harness.reproduce.shrinking import edits, excerpts, passes
 from sunder.harness.reproduce.shrinking.oracle import BudgetSpent, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
-from sunder.harness.results.report.why import needs
+from sunder.harness.results import run_folder
 from sunder.harness.results.report.why.needs import FAILURES_MIN, NeededFault, Needs
 from sunder.machine.draws import MOMENT_BITS
 from sunder.nemeses import pacing
@@ -71,11 +72,11 @@ def find_needs(
     needed = {each.line for each in experiments.needed}
     left = {experiments.lines[each[0].order]: each for each in groups}
     others = [line for line in left if line not in (*needed, *experiments.needless)]
-    earlier = needs.read(source.folder) if source.folder else []
+    earlier = source.folder and run_folder.read_optional(source.folder / run_files.NEEDS, list[Needs])
     return Needs(
         anomaly=message,
         attempts=oracle.count,
-        settings=next((each.settings for each in earlier if each.anomaly == message), dict[str, str]()),
+        settings=next((each.settings for each in earlier or () if each.anomaly == message), dict[str, str]()),
         needed=experiments.needed[::-1],
         unclear=[line for line in others if left[line] in fragile],
         untested=[line for line in others if left[line] not in fragile],

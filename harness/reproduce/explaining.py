@@ -12,7 +12,7 @@ from sunder.harness.reproduce import debugging, inputs
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import recording, run_folder
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import decisive, explanation, stacks
+from sunder.harness.results.report.why import decisive, explanation
 from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.shrunk_runs import choose_anomaly
@@ -50,7 +50,8 @@ def prepare_replay(source: Input, own: Mapping[str, Any]) -> tuple[Input, Test]:
 
 def save_stacks(folder: Path, new: Stacks) -> None:
     """Raises OSError."""
-    known = [each for each in stacks.read(folder) if each.moment != new.moment]
+    saved = run_folder.read_optional(folder / run_files.STACKS, list[Stacks]) or []
+    known = [each for each in saved if each.moment != new.moment]
     run_folder.write_file(folder / run_files.STACKS, msgspec.json.encode([*known, new][-SAVED_MAX:]))
 
 

@@ -319,12 +319,12 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
     """Reads what a run folder has to explain its failure. A damaged file counts as missing."""
     return explanation.Evidence(
         capture.read(run.folder / run_files.CAPTURE),
-        unusual.read(run.folder),
-        needs.read(run.folder),
+        run_folder.read_optional(run.folder / run_files.UNUSUAL, unusual.Comparison),
+        run_folder.read_optional(run.folder / run_files.NEEDS, list[needs.Needs]) or [],
         run.environment,
         partial(next_steps.look_closer, run),
         polls=capture.read(run.folder / run_files.CHANGES),
-        stacks=stacks.read(run.folder),
+        stacks=run_folder.read_optional(run.folder / run_files.STACKS, list[stacks.Stacks]) or [],
         no_stack=_describe_no_stack(run.settings),
     )
 

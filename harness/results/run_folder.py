@@ -164,6 +164,14 @@ def _content(path: Path, kind: type[T]) -> T:
         raise UsageError(f"{path} cannot be read: {problem}") from None
 
 
+def read_optional(path: Path, kind: type[T]) -> T | None:
+    """Reads a small JSON file that only adds to an explanation. Returns None if it is missing or damaged."""
+    try:
+        return msgspec.json.decode(limits.read_stored_file(path, 1 << 20), type=kind)
+    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
+        return None
+
+
 def refuse_links(folder: Path) -> None:
     """Raises UsageError if a run folder contains a link, a pipe or a device.
 

@@ -7,15 +7,12 @@ import re
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import chain
-from pathlib import Path
 
 import msgspec
 
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
-from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
-from sunder.history import limits
 from sunder.history.alarms import CONTROL_LINE
 from sunder.history.errors import generalize
 from sunder.history.history import History
@@ -112,15 +109,6 @@ def compare_with_earlier(lines: Iterable[Line], start_ns: int, end_ns: int) -> C
     new = {template for template, each in known if each.at_ns <= end_ns}
     new -= {template for template, each in known if each.at_ns < start_ns}
     return Comparison(_count(each for template, each in known if template in new))
-
-
-def read(folder: Path) -> Comparison | None:
-    """Returns the comparison that a campaign has left in a run folder, unless it is missing or damaged."""
-    try:
-        content = limits.read_stored_file(folder / run_files.UNUSUAL, 1 << 20)
-        return msgspec.json.decode(content, type=Comparison)
-    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
-        return None
 
 
 def _list_log_lines(logs: Mapping[str, log_lines.Text]) -> Iterator[Line]:

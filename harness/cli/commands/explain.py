@@ -180,14 +180,17 @@ def _investigate(
             from sunder.harness.cli.commands.run import repeat_with_bug
 
             return repeat_with_bug(saved.settings.planted_bug)
+        unsaved = list[OSError]()
         with suppress(KeyboardInterrupt):
             if moment:
-                evidence = _add_stacks(saved, evidence, moment, own, allowed)
+                evidence = _add_stacks(saved, evidence, moment, own, allowed, unsaved)
             if experiments:
-                evidence = _add_needs(saved, evidence, subject, own, seconds, allowed)
+                evidence = _add_needs(saved, evidence, subject, own, seconds, allowed, unsaved)
         if evidence is not known:
-            with _saving(saved):
+            with _saving(unsaved):
                 recording.renew_report(saved, subject.history)
+        if unsaved:
+            screen.note(f"{saved.folder} cannot keep these results: {unsaved[0].strerror}")
     with allowed.history(), allowed.step("explain"):
         return page if evidence is known else explain_with(evidence)
 
@@ -222,7 +225,12 @@ def _may_run_unasked(saved: SavedRun) -> bool:
 
 
 def _add_stacks(
-    saved: SavedRun, evidence: Evidence, moment: Moment, own: dict[str, Any], allowed: ResourceLimits
+    saved: SavedRun,
+    evidence: Evidence,
+    moment: Moment,
+    own: dict[str, Any],
+    allowed: ResourceLimits,
+    unsaved: list[OSError],
 ) -> Evidence:
     from sunder.harness.reproduce import debugging, explaining, inputs
 
@@ -235,7 +243,7 @@ def _add_stacks(
                 f"replaying up to {clock(moment.at_ns)} for the stack; Ctrl-C shows the page without it"
             )
             new = debugging.take_stacks(source, test, moment, evidence.events)
-        with _saving(saved):
+        with _saving(unsaved):
             explaining.save_stacks(saved.folder, new)
     except (UsageError, MachineProblem) as problem:
         lacks = f"The run could not be repeated: {' '.join(str(problem).split()).rstrip('.')}."
@@ -254,6 +262,7 @@ def _add_needs(
     own: dict[str, Any],
     seconds: float,
     allowed: ResourceLimits,
+    unsaved: list[OSError],
 ) -> Evidence:
     try:
         new = _experiment(saved, subject.verdict, subject.anomaly, own, seconds, allowed)
@@ -261,7 +270,7 @@ def _add_needs(
         screen.note(f"no experiment could run, so all of this is only clues: {problem}")
         return evidence
     known = [*(each for each in evidence.needs if each.anomaly != new.anomaly), new]
-    with _saving(saved):
+    with _saving(unsaved):
         run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
     return dataclasses.replace(evidence, needs=known)
 
@@ -308,11 +317,12 @@ def _experiment(
 
 
 @contextmanager
-def _saving(saved: SavedRun) -> Generator[None]:
+def _saving(problems: list[OSError]) -> Generator[None]:
+    """Adds an error to `problems` instead of raising it, so that a read-only folder still gets its explanation."""
     try:
         yield
     except OSError as problem:
-        screen.note(f"{saved.folder} cannot keep these results: {problem.strerror}")
+        problems.append(problem)
 
 
 def _prepare(subject: _Subject) -> Callable[[Evidence], Explanation]:

@@ -1,9 +1,11 @@
 """Tests `sunder explain`, and the witness that `sunder check` prints."""
 
+import errno
 import json
 import re
 import zipfile
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -11,6 +13,9 @@ from case_folders import copy_case
 from commands import printed, python, refused
 
 from sunder.harness.cli.main import call
+from sunder.harness.reproduce import experiments
+from sunder.harness.results import run_folder
+from sunder.harness.results.report.why.needs import Needs
 from sunder.history.op import Header
 from sunder.history.text import parse
 
@@ -69,7 +74,13 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
     Path("faults.yaml").write_text(TWO_FAULTS)
     words = "run --preset lww --nodes 3 --concurrency 3 --rate 10 --time 2s --seed 1 --faults faults.yaml"
     printed([*words.split(), "--option", "r=1,w=1", "--checkers", "set_full"], 1)
+    Path("runs/latest/needs.json").write_text("[1]")  # a damaged file counts as missing
+    Path("runs/latest/stacks.json").write_text("[")
     assert not json.loads(printed(["explain", "runs/latest", "--budget", "0", "--json"], 1).out)["needs"]
+    with monkeypatch.context() as patch:  # permissions would not stop root
+        patch.setattr(run_folder, "write_file", Mock(side_effect=OSError(errno.EROFS, "Read-only")))
+        patch.setattr(experiments, "find_needs", Mock(return_value=Needs(anomaly="", attempts=1)))
+        assert printed(["explain", "runs/latest"], 1).err.count("cannot keep these results: Read-only") == 1
 
     told = printed(["explain", "runs/latest"], 1).out
     assert "It needs partition (n1 is cut off" in told and "pause" not in told

@@ -2,17 +2,14 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from pathlib import Path
 from typing import Annotated
 
 import msgspec
 
-from sunder.harness.judging import run_files
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.why.case import Case
 from sunder.harness.results.report.why.crashes import describe_disk
 from sunder.harness.results.wording import clock, count, join_items
-from sunder.history import limits
 from sunder.history.capture import Time
 
 LISTED_MAX = 4
@@ -95,13 +92,3 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
 
 def _name_faults(faults: Sequence[FaultSpan]) -> str:
     return join_items([f"{each.label} at {clock(each.start_ns)}" for each in faults], LISTED_MAX)
-
-
-def read(folder: Path) -> list[Needs]:
-    """Returns nothing if the file is missing or damaged."""
-    try:
-        return msgspec.json.decode(
-            limits.read_stored_file(folder / run_files.NEEDS, 1 << 20), type=list[Needs]
-        )
-    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
-        return []

@@ -2,15 +2,12 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from textwrap import wrap
 from typing import Annotated, NamedTuple
 
 import msgspec
 
-from sunder.harness.judging import run_files
 from sunder.harness.results.wording import clock, count, cut
-from sunder.history import limits
 from sunder.history.capture import Time
 
 FRAMES_MAX, FUNCTIONS_MAX, GROUPS_MAX, COMMON_GROUPS = 12, 16, 11, 3
@@ -171,13 +168,3 @@ def _choose(groups: Sequence[Group]) -> list[Group]:
         return not is_near, group.waits_for_lock, -len(group.frames)
 
     return [*common, *sorted(groups[len(common) :], key=rank)][:GROUPS_MAX]
-
-
-def read(folder: Path) -> list[Stacks]:
-    """Returns nothing if the file is missing or damaged."""
-    try:
-        return msgspec.json.decode(
-            limits.read_stored_file(folder / run_files.STACKS, 1 << 20), type=list[Stacks]
-        )
-    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
-        return []
