@@ -62,6 +62,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     """The data directory, which starts empty."""
     data_mb: int = 512
     has_disk_faults: bool = False
+    sabotage: str = ""
+    """The name of a way to break its syncs (machine/disk/sabotage.py). It needs disk faults."""
     logs: tuple[str, ...] = ()
     """Patterns for the files that are logs for certain."""
     assertion_folders: tuple[str, ...] = ()

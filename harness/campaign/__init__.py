@@ -47,5 +47,13 @@ What is worse (figures.py)
     Convergence times and outages are compared with those of like jobs in the last campaigns. A clear rise is in the
     headline, and so is a new reason for unknown jobs. Neither changes the verdict: only a declared limit does.
 
+The self-test (self_test.py, catches.py)
+    Once each configuration has had a job, up to a twentieth of a system's time goes to jobs that have passed, repeated with
+    a sabotage of their syncs or, in the simulator, with a planted bug. Each sabotage gets the five jobs that suit it best,
+    and the grossest gets them first. Pull requests get none, and neither does a database that guarantees no durability.
+    A *catch* is a failure that follows a power loss which has undone a sync, and that nothing shows without sabotage.
+    If nothing is caught, the headline says why the test may be blind. These jobs have a record of their own, which none
+    of the above reads.
+
 render/ turns the result into the page, Markdown, JUnit, JSON and metrics. All are written from the first moment on.
 """

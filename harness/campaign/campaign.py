@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import budget as shares
-from sunder.harness.campaign import commits, hashes, render, small_runs
+from sunder.harness.campaign import commits, hashes, render, self_test, small_runs
 from sunder.harness.campaign.budget import Budget, Deadline, Turn
 from sunder.harness.campaign.cluster import Cluster
 from sunder.harness.campaign.config import Plan
@@ -72,6 +72,7 @@ class Campaign:
         self.hashes: dict[str, str] = {}
         self.summary: Summary
         self.planner: Planner
+        self.self_test: self_test.SelfTest
         self.has_work = False
         """Whether a failure waits to be shrunk or traced, and may take time from the search."""
         self._is_resumed, self._trace_seconds, self._rechecked = False, 0.0, set[str]()
@@ -85,6 +86,7 @@ class Campaign:
         """
         self._judge_begun_jobs()
         started = self.plan.describe(_now(), secrets.randbelow(SEEDS))
+        started = replace(started, self_test=(sabotages := self_test.make_plan(self.plan)))
         self.hashes = hashes.hash_build(self.plan.configurations)
         if (last := self.log.select(Started)) and resume:
             self._check_build(last[-1])
@@ -100,6 +102,7 @@ class Campaign:
             failpoints.update(each.failpoints)
         with without_gc():
             self.planner = Planner(self.plan, started.first_seed, self.log.select(Outcome), failpoints)
+            self.self_test = self_test.SelfTest(self.plan, sabotages, self.log)
             self._counts.update(self._refresh().counts)
             self._remember(last[0].at if last else started.at)
         self._trace_seconds = self._allow_tracing()
@@ -196,7 +199,11 @@ class Campaign:
 
         def choose(full: Collection[str]) -> Job | None:
             is_due = turn.last_job.has_passed() or (self.plan.base and self.summary.red)
-            if (is_due and self.has_work) or not (job := self.planner.choose(full)):
+            if is_due and self.has_work:
+                return None
+            if sabotaged := self.self_test.choose(full):
+                return sabotaged
+            if not (job := self.planner.choose(full)):
                 return None
             self.log.begin(job := job.with_folder(self.plan.folder))
             return job
@@ -206,12 +213,16 @@ class Campaign:
 
         with closing(self.executor.run(choose, self.build, is_late)) as answers:
             for job, answer in answers:
+                if isinstance(job, self_test.SabotagedJob):
+                    self.self_test.keep(job, answer)
+                    continue
                 outcome = job.judge(answer)
                 if self.planner.retry(job, outcome):
                     self._keep(job, replace(outcome, verdict=None, failures=()))
                 else:
                     self._keep(job, outcome)
                     self.planner.add(outcome)
+                    self.self_test.add(outcome)
                     self._announce(job, outcome)
         self._refresh()
 
@@ -397,6 +408,7 @@ class Campaign:
             here = replace(job, folder=str(self.plan.folder / name_run(job.folder)))
             with suppress(NotWritten):  # the next job may have a proof
                 self._keep(job, here.judge(STOPPED))
+        self_test.judge_begun_jobs(self.log)
 
     def _keep(self, job: Job, outcome: Outcome) -> None:
         """Appends an outcome. Deletes its folder if there are enough like it, and its seed gives the same run."""

@@ -229,6 +229,8 @@ class File(_Part, kw_only=True):
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
     """The share of passing jobs that run twice, to check that both runs are equal. Failing jobs run twice too. For a real
     database, that ends when one of them has repeated."""
+    self_test: Annotated[float, Meta(ge=0, le=1)] | None = None
+    """The largest share of the time of all jobs that sabotaged ones get (self_test.py)."""
     retries: Annotated[int, Meta(ge=0, le=100)] = 1
     """How many times to retry a job whose error may be a matter of chance."""
     notify: str = "always"
@@ -351,7 +353,7 @@ def _configurations(
     """Yields the settings for each combination of values in `axes`. Puts systems without a driver into `missing`."""
     for choice in itertools.product(*axes):
         chosen = _merge_settings([defaults, *choice], source)
-        for key in ("seed", "runs", "leave_running", "fail_fast", "planted_bug", "reseed"):
+        for key in ("seed", "runs", "leave_running", "fail_fast", "planted_bug", "sabotage", "reseed"):
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         chosen |= choose_system(chosen, has_input=True)

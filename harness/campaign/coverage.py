@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.maintenance import group_attempts
-from sunder.checkers.health.steps import CANDIDATES, description, family_of, seen_after
+from sunder.checkers.health.steps import CANDIDATES, UNCONFIRMED, description, family_of, seen_after
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import AVOIDED, Coverage
@@ -18,10 +18,13 @@ from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
+from sunder.history.history import History
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.target import LEADER
 
 FAULT, FAILPOINT, SETTING, GOAL = "fault", "failpoint", "setting", "goal"
+
+POWER = "power"
 
 KINDS = {
     FAULT: "Faults",
@@ -81,6 +84,14 @@ def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> 
 
 def _name_obligation(family: str) -> str:
     return "restore" if family == BACKUP else f"fault:{family}"
+
+
+def explain_unreached_data(history: History) -> str:
+    """Returns why a power loss could not reach the data of the database, or ""."""
+    losses = (
+        seen_after(op) for op in history.nemesis if family_of(op) == POWER and not op.invoke.meta.get("heal")
+    )
+    return next((str(each[UNCONFIRMED]) for each in losses if UNCONFIRMED in each), "")
 
 
 def add_up(parts: Iterable[Coverage]) -> dict[str, Counter[str]]:

@@ -154,6 +154,7 @@ class Job(Task, frozen=True, kw_only=True):
             coverage=coverage.measure(asked, s, result) | {AVOIDED: dict.fromkeys(self.avoided, 1)},
             proved=tuple(proved),
             gaps=gaps,
+            unreached=coverage.explain_unreached_data(result.history),
             lines=lines,
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),

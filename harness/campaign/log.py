@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import notes
 from sunder.harness.campaign.job import Job
-from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Started
+from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.history.stored import without_gc
 
@@ -26,7 +26,7 @@ FILE = "log.sqlite"
 SCHEMA = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
--- Later campaigns do not read routine records: those of valid jobs that have shown nothing new.
+-- Later campaigns do not read routine records: those of valid jobs that have shown nothing new, and the self-test.
 CREATE TABLE IF NOT EXISTS record (campaign INTEGER NOT NULL, is_routine INTEGER NOT NULL, content BLOB NOT NULL);
 CREATE INDEX IF NOT EXISTS record_of_campaign ON record (is_routine, campaign);
 -- The jobs that have begun, and have no outcome yet.
@@ -78,7 +78,7 @@ class Log:
         """Appends a record, such as the outcome of a begun `job`. Raises NotWritten, but keeps it in `records` even then."""
         self.campaign += begins_campaign
         record = replace(record, campaign=self.campaign)
-        is_routine = False
+        is_routine = isinstance(record, Sabotaged)
         if isinstance(record, Outcome):
             record = self._drop_known(record)
             is_routine = record.verdict is Valid.VALID and not (record.lines or record.functions)

@@ -90,7 +90,7 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
     """Yields the folders of runs that passed, except for the `keep` newest of each configuration.
 
     A run with a planted bug counts as passed even if it is invalid, because it was meant to find the bug. So does a run of
-    a campaign if it was stopped without a failure, or if all its entries are closed.
+    a campaign if it was stopped without a failure, or if all its entries are closed. A sabotaged run never proves a bug.
     """
     seen, (runs, campaigns) = Counter[str](), _walk(root)
     closed = {run for campaign in campaigns for run in _list_closed_runs(campaign)}
@@ -102,7 +102,7 @@ def find_deletable(root: Path, keep: int) -> Iterator[Path]:
             is_expected = run.settings.planted_bug is not None or folder in closed
             has_passed = {Valid.VALID: True, Valid.UNKNOWN: was_stopped, Valid.INVALID: is_expected}
             is_written = (folder / run_files.REPORT).is_file()
-            if verdict and has_passed.get(verdict) and is_written:
+            if verdict and (has_passed.get(verdict) or run.settings.sabotage) and is_written:
                 seen[kind := f"{label(run.settings)} {run.settings.withheld}"] += 1
                 if seen[kind] > keep:
                     yield folder

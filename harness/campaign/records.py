@@ -31,6 +31,18 @@ State = Literal["running", "killed", "interrupted", "failed", "ended"]
 """A command that is killed stays `running` until the next one finds it so. It has `failed` if the machine has."""
 
 
+class SelfTestPlan(msgspec.Struct, frozen=True, kw_only=True):
+    """What the self-test does with each system (self_test.py)."""
+
+    share: float = 0
+    sabotages: dict[str, tuple[str, ...]] = {}
+    """The names of sabotages or of planted bugs, the grossest first."""
+    excluded: dict[str, str] = {}
+    """The systems that exclude power losses, each with its own reason."""
+    skipped: dict[str, str] = {}
+    """The other systems without a self-test, each with the reason."""
+
+
 class Started(Record, frozen=True, kw_only=True):
     """Says what a campaign must test. Each command appends it at its beginning and its end, with the same time and seed."""
 
@@ -59,6 +71,7 @@ class Started(Record, frozen=True, kw_only=True):
     """Why the campaign cannot be green, whatever its jobs show."""
     notes_file: str = ""
     """Relative to the campaign's folder."""
+    self_test: SelfTestPlan | None = None
 
 
 class Hashes(Record, frozen=True, kw_only=True):
@@ -95,6 +108,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """The obligations that it has met."""
     gaps: tuple[str, ...] = ()
     """The obligations that it has left to other jobs."""
+    unreached: str = ""
+    """Says why its power losses could not reach the data of the database, if that is so."""
     lines: dict[str, str] = {}
     """An example for each template of its log lines. A valid job also lists the errors of its clients."""
     functions: dict[str, bool] | None = None
@@ -136,6 +151,43 @@ class Sighting(Outcome, frozen=True, kw_only=True):
     @property
     def key(self) -> tuple[int, str, int | None]:
         return self.campaign, self.run, None
+
+
+class Effect(msgspec.Struct, frozen=True, kw_only=True):
+    """What the power losses of a job have done to its sabotaged syncs."""
+
+    power_losses: int = 0
+    has_syncs: bool = False
+    """Whether a sync had returned early before one of them."""
+    undone: int = 0
+    """How many of them have destroyed something whose sync had returned."""
+    nodes_max: int = 0
+    """The most nodes on which one of them has done so."""
+    unreached: str = ""
+    """As in `Outcome`."""
+
+
+class Sabotaged(Record, frozen=True, kw_only=True):
+    """A job of the self-test, appended at its beginning and at its end. It is no `Outcome`, so it counts nowhere else."""
+
+    sabotage: str
+    configuration: str
+    settings: Settings
+    run: str = ""
+    seconds: float = 0.0
+    """An estimate, until it has ended."""
+    has_ended: bool = False
+    verdict: Valid | None = None
+    message: str = ""
+    effect: Effect | None = None
+    """None for a planted bug."""
+    symptoms: tuple[str, ...] = ()
+    """Those of its failures that the sabotage may have caused."""
+
+    @property
+    def key(self) -> tuple[str, str, int | None]:
+        """A later record with the same key replaces this one."""
+        return self.sabotage, self.configuration, self.settings.seed
 
 
 class SmallRun(Record, frozen=True, kw_only=True):
@@ -272,4 +324,4 @@ class Reported(Record, frozen=True, kw_only=True):
     worse: tuple[Worse, ...] = ()
 
 
-AnyRecord = Started | Hashes | Outcome | Sighting | SmallRun | Trace | Recheck | Closed | Reported
+AnyRecord = Started | Hashes | Outcome | Sighting | Sabotaged | SmallRun | Trace | Recheck | Closed | Reported

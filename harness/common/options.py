@@ -346,7 +346,7 @@ def _choice(values: tuple[Any, ...]) -> Form:
         word = switch if switch is not None and switch in known else _word(value)
         if word in known:
             return known[word]
-        raise ValueError(f"choose one of {', '.join(known)}")
+        raise ValueError(f"choose one of {', '.join(filter(None, known))}")
 
     every = "|".join(known)
     return Form(read, metavar=every if len(every) <= METAVAR_MAX else "NAME", choices=values)

@@ -9,6 +9,7 @@ from sunder.harness.common.options import Help, Option, Pattern, Phrase
 from sunder.history import limits
 from sunder.history.op import BUILT_IN
 from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
+from sunder.machine.disk.sabotage import SABOTAGE
 
 SEED_MAX = 2**63 - 1
 
@@ -253,6 +254,11 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         if option.field in self.__struct_fields__:
             return getattr(self, option.field)
         return dict(self.of_world).get(option.key, option.default)
+
+    @property
+    def sabotage(self) -> str:
+        """The name of the way in which lockstep breaks the syncs, or ""."""
+        return str(dict(self.of_world).get(SABOTAGE, ""))
 
     @property
     def title(self) -> str:

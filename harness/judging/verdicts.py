@@ -27,6 +27,7 @@ from sunder.checkers.verdict import Anomaly, Checker, Valid, Verdict
 from sunder.harness.common.errors import NoProgress, refuse_unknown
 from sunder.history.history import History
 from sunder.history.op import FAILURE, NEMESIS, Header
+from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 NOT_CHOSEN = "--checkers leaves it out"
 
@@ -92,7 +93,10 @@ def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | N
     first = min((each for each in failures if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
     doubts = [*departures.list_doubts(history), *gaps.list_doubts(history)]
-    return decide(header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=doubts)
+    decision = decide(header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=doubts)
+    if sabotage := explain_sabotage(header.config.get(SABOTAGE)):
+        return msgspec.structs.replace(decision, message=f"{decision.message.rstrip('.')}. {sabotage}.")
+    return decision
 
 
 def _doubt_later_events(history: History, failure: Failure) -> MayExplain:

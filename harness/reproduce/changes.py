@@ -6,6 +6,7 @@ from typing import Any
 from sunder.harness.common import screen
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
+from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
@@ -17,6 +18,7 @@ from sunder.history import capture
 from sunder.history.generator import MS
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
+from sunder.machine.disk.sabotage import explain_sabotage
 from sunder.nemeses.schedule import select_scheduled_operations
 
 CHANGES_MAX = 5
@@ -80,6 +82,14 @@ def find_common_ns(source: Input, result: Result) -> int:
     end_ns = min(old[-1][0], new[-1][0])
     # The choice that has caused the first difference may be a little older.
     return max(0, next((min(a[0], b[0]) for a, b in zip(old, new, strict=False) if a != b), end_ns) - MS)
+
+
+def note_sabotage(settings: Settings) -> None:
+    """Reminds the user that sunder itself has put a bug into a saved run."""
+    if sabotage := explain_sabotage(settings.sabotage):
+        screen.note(sabotage)
+    if settings.planted_bug:
+        screen.note(f"sunder has planted the bug {settings.planted_bug} in this run")
 
 
 def note_changes(source: Input) -> None:

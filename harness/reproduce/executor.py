@@ -86,6 +86,10 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
         """Names it in the progress."""
         return self.settings.title
 
+    def choose_build(self, usual: Build) -> Build:
+        """Returns the build that runs it, if the other tasks get the `usual` one."""
+        return usual
+
     def run(self) -> Any:
         raise NotImplementedError
 
@@ -240,7 +244,8 @@ class Executor:
                 for worker in (each for each in workers if each not in busy):
                     if not must_stop() and (task := choose(self._list_full_worlds(worker.machine))):
                         self._worlds.add(task.settings.world)
-                        self._running[self._threads.submit(worker.run, task, build, must_stop)] = worker, task
+                        future = self._threads.submit(worker.run, task, task.choose_build(build), must_stop)
+                        self._running[future] = worker, task
                 if not self._running and (workers or must_stop()):
                     return
                 self._watch()

@@ -15,6 +15,7 @@ from sunder.harness.worlds import processes
 from sunder.harness.worlds.processes import Controlled
 from sunder.machine.disk.file_systems import BEYOND_EXT4
 from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.disk.sabotage import EARLY_SYNCS, UNDONE_SYNCS
 from sunder.nemeses import fault as faults
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence
@@ -133,6 +134,9 @@ class DiskFaults:
         verified = await self._files(nodes) != cached if lost else at_risk
         after = await self._probe(nodes, "unsynced")
         dead = all(seen["process"] == "dead" for seen in after.values())
+        for node, answer in answers.items():
+            if answer.early_syncs is not None:
+                after[node] |= {EARLY_SYNCS: answer.early_syncs, UNDONE_SYNCS: answer.undone_syncs}
         kinds = ", ".join(sorted({kind for answer in answers.values() for kind in answer.beyond_ext4}))
         return before, {**after, BEYOND_EXT4: kinds} if kinds else after, verified and dead, lost
 

@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 from sunder.history.capture import Event
 from sunder.lockstep.supervisor import losses
 from sunder.lockstep.supervisor.clock import SECOND
+from sunder.lockstep.supervisor.early_syncs import EarlySyncs
 from sunder.lockstep.supervisor.output import name_path
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
 from sunder.machine.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
@@ -21,6 +22,7 @@ from sunder.machine.disk.faults import Faults
 from sunder.machine.disk.journal import PAGE_BYTES, File, Inode, list_blocks
 from sunder.machine.disk.names import Folder
 from sunder.machine.disk.requests import DiskAnswer, DiskRequest
+from sunder.machine.disk.sabotage import SABOTAGES
 from sunder.machine.disk.tree import Tree, open_inode
 
 DESTRUCTIVE = ("lose-unsynced", "put-back", "damage", "rot")
@@ -89,7 +91,7 @@ class JournaledTree(Tree):
 class Disk:
     """`folder` is the data directory, as the supervisor sees it, and `path` as the node does. Snapshots are kept beside it."""
 
-    def __init__(self, scheduler: Scheduler, node: Node, folder: Path, path: str) -> None:
+    def __init__(self, scheduler: Scheduler, node: Node, folder: Path, path: str, sabotage: str = "") -> None:
         self._scheduler, self._node, self._folder, self._path = scheduler, node, folder, path
         self.device = folder.stat().st_dev
         self.faults = Faults()
@@ -99,11 +101,23 @@ class Disk:
         """For each file with a writable mapping, its blocks as the journal knows them."""
         with chdir(folder):
             self.tree = JournaledTree()
+        self._early = EarlySyncs(scheduler, self.tree, SABOTAGES[sabotage]) if sabotage else None
         self._control = Control(self, folder.parent)
         self._repeat(self.tree.expire_writes, WRITES_EXPIRE_S)
         self._repeat(self.tree.expire_names, NAMES_EXPIRE_S)
 
     def answer(self, request: DiskRequest) -> DiskAnswer:
+        if not (self._early and request.do == "lose-unsynced"):
+            return self._answer(request)
+        untrue, answer = self._early.take_untrue(), self._answer(request)
+        answer.early_syncs = self._early.count
+        answer.undone_syncs = untrue if self._early.has_lost(answer.lost) else 0
+        if answer.undone_syncs:
+            text = "sabotage: the power loss has undone a sync that had returned"
+            self._scheduler.capture.note(self._scheduler.now_ns, self._node.name, text, "disk")
+        return answer
+
+    def _answer(self, request: DiskRequest) -> DiskAnswer:
         with (
             chdir(self._folder),
             self.changing(*(self._shadows if request.do != "probe" else ())),
@@ -162,6 +176,8 @@ class Disk:
         """
         with self.changing(*inodes):
             syncs = [self.tree.begin_sync(each, pages, is_data_only=is_data_only) for each in inodes]
+        if self._early:
+            syncs = [*map(self._early.wrap, inodes, syncs)]
         faults, late_ns = self.faults, self._scheduler.now_ns + duration_ns + self.faults.slow_ns
         faults.late += bool(faults.slow_ns)
         yield from self._scheduler.stall(duration_ns)
@@ -178,6 +194,8 @@ class Disk:
 
     def cut_power(self) -> None:
         self.power_cut = True
+        if self._early:
+            self._early.cut_power()
         self._scheduler.capture.note(
             self._scheduler.now_ns, self._node.name, "loses power: no sync completes from now on"
         )

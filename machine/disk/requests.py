@@ -66,6 +66,10 @@ class DiskAnswer:
     """`lose-unsynced` says in words what has happened to some of the files."""
     beyond_ext4: list[str] = field(default_factory=list[str])
     """`lose-unsynced` lists the kinds of its losses that ext4 would have prevented."""
+    early_syncs: int | None = None
+    undone_syncs: int = 0
+    """On a sabotaged disk, `lose-unsynced` counts the syncs that have returned early so far. If it has lost something, it
+    also counts the files and folders whose last sync was not true yet."""
     copied: bool = False
     """Whether the copy of `snapshot` is complete."""
     damaged: list[str] = field(default_factory=list[str])

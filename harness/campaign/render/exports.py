@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Longest, Summary
@@ -30,7 +31,8 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         job = {"job": longest.job.configuration, "seed": longest.job.settings.seed}
         return {"system": longest.system, kind: longest.kind, "seconds": longest.seconds, **job}
 
-    said = cut(" ".join(filter(None, (text.inert(text.text(s)), page))), text.TEXT_MAX)
+    sentences = text.inert(" ".join((text.text(s), *text.list_self_tests(s))))
+    said = cut(" ".join(filter(None, (sentences, page))), text.TEXT_MAX)
     return {
         "text": said,
         "content": said,
@@ -48,12 +50,30 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         "worse": [each.words for each in s.worse],
         "bugs": [_describe_entry(each, s, page.rpartition("/")[0], reported) for each in s.entries],
         "gaps": s.gaps,
+        "self_test": [_describe_catches(each) for each in s.catches],
         "unfinished": [{"job": each.configuration, "seed": each.settings.seed} for each in s.unfinished],
         "outages": [describe(each, "fault") for each in s.outages],
         "convergence": [describe(each, "agreed") for each in s.convergence],
         "tallies": {system: each.tally for system, each in s.figures.items() if each.tally},
         "never": text.list_never(s),
         "counts": text.flatten_goals(s),
+    }
+
+
+def _describe_catches(catches: Catches) -> dict[str, Any]:
+    scores = {
+        each.sabotage: {
+            "result": each.answer,
+            "caught": each.count_jobs("caught"),
+            "jobs": len(each.attempts),
+        }
+        for each in catches.scores
+    }
+    return {
+        "system": catches.system,
+        "text": catches.sentence,
+        "blind": catches.is_blind,
+        "sabotages": scores,
     }
 
 

@@ -10,6 +10,7 @@ from itertools import takewhile
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, remedies
+from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
@@ -66,6 +67,23 @@ def list_warnings(s: Summary) -> Iterator[str]:
         yield f"{count(more, 'other figure is', 'other figures are')} worse too."
     if s.unproved:
         yield f"{count(len(s.unproved), 'failure is', 'failures are')} open and not proved fixed."
+    for each in (each for each in s.catches if each.warning):
+        yield _name_system(each, s) + cut(printable(each.warning), 2 * LINE_MAX)
+
+
+def list_self_tests(s: Summary) -> list[str]:
+    """Returns what the self-test has caught, unless it has not run or the headline has said it all."""
+    news = (each for each in s.catches if each.is_news and (each.scores or not each.warning))
+    return [f"Self-test: {describe_catches(each, s)}" for each in news]
+
+
+def describe_catches(catches: Catches, s: Summary) -> str:
+    return _name_system(catches, s) + cut(printable(catches.sentence), TEXT_MAX)
+
+
+def _name_system(catches: Catches, s: Summary) -> str:
+    is_alone = all(each.system == catches.system for each in s.started.configurations.values())
+    return "" if is_alone else f"{catches.system}: "
 
 
 def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
@@ -271,6 +289,7 @@ def make_command(entry: Entry, s: Summary) -> str:
 def markdown(s: Summary) -> str:
     """Returns the verdict, the entries and the gaps as Markdown, for the summary of a CI job."""
     lines = [f"# {literal(state(s))}", "", literal(rest(s)), ""]
+    lines += [line for each in list_self_tests(s) for line in (literal(each), "")]
     for entry in s.entries:
         lines += [f"* **{noun(entry).title()}** {code(entry.id)}: {literal(message(entry).rstrip('.'))}."]
         command, purpose = make_next_command(entry, s)

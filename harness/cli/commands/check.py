@@ -164,6 +164,8 @@ def progress_on(file: Path) -> Generator[Callable[[str], None]]:
 def note_remarks(path: Path, result: Result) -> None:
     """Prints remarks about a history, such as that its last line is incomplete."""
     history = result.history
+    if bug := history.header.config.get("planted_bug"):
+        screen.note(f"{path}: sunder has planted the bug {bug} in this run")
     if history.torn:
         screen.note(f"{path}: ignored the incomplete last line: {history.torn}")
     if result.reading and result.reading.format == SUNDER and history.header.workload:

@@ -22,7 +22,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import backtraces, debuggers, debugging, explaining, inputs, replaying
-from sunder.harness.reproduce.changes import note_changes
+from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.debuggers import Request
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results.report.why.stacks import ARROW, Moment
@@ -75,6 +75,7 @@ def debug(
         return running.repeat_with_bug(source.settings.planted_bug, reads_terminal=sys.stdin.isatty())
     events = debugging.read_events(source)
     chosen = debugging.choose_moment(source, test, moment, lambda: explaining.find_decisive(source, events))
+    note_sabotage(source.settings)
     note_changes(source)
     assert source.folder is not None, source
     time, action = clock(chosen.at_ns), "" if chosen.event is None else _describe(events[chosen.event])

@@ -46,6 +46,7 @@ from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.run_folder import SavedRun
 from sunder.harness.results.wording import clock, count
 from sunder.history.history import History
+from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 OTHERS_MAX = 2
 BUDGET, STACK_SECONDS = "4m", 240
@@ -123,6 +124,8 @@ def explain(
     if isinstance(page, int):
         return page
     note_remarks(path, result)
+    if sabotage := explain_sabotage(result.history.header.config.get(SABOTAGE)):
+        screen.note(sabotage)
     where = os.path.relpath(small.folder) if small and subject.saved is not saved else None
     if as_json:
         named = {"checker": subject.verdict.checker, "kind": subject.anomaly.kind, "small_run": where}

@@ -29,7 +29,7 @@ from sunder.harness.judging import sources
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, Repeater
-from sunder.harness.reproduce.changes import check_scheduling
+from sunder.harness.reproduce.changes import check_scheduling, note_sabotage
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.executor import Build, Executor
@@ -122,6 +122,7 @@ def fixed(
     for name in (*plugin_names, *([str(project.path)] if project else [])):
         loading.load(name, builds=False)  # only now, because a client may be a program that the build makes
     source = inputs.read(path)
+    note_sabotage(source.settings)
     if warning := check_scheduling(source):
         screen.note(warning)
     repository = _find_repository(command) if command else project and projects.find_repository(project)

@@ -29,6 +29,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, replaying
+from sunder.harness.reproduce.changes import note_sabotage
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import output
 from sunder.harness.results.next_steps import next_commands
@@ -87,6 +88,7 @@ def replay(
     if settings.planted_bug is not None and apply.current() is None:
         # A planted bug is a patch, so this whole command starts again with a patched copy of the store.
         return running.repeat_with_bug(settings.planted_bug)
+    note_sabotage(source.settings)
     if until is not None and branches is not None:
         moment = positive_seconds("--until", until)
         seeds = seeds_of(int(branches) if branches.isdecimal() else branches, "--branches")

@@ -21,7 +21,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import emitting, inputs, shrinking
-from sunder.harness.reproduce.changes import note_changes
+from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
@@ -77,6 +77,7 @@ def shrink(
     wanted = source.choose_failures(anomaly)
     if source.settings.planted_bug is not None and apply.current() is None:
         return running.repeat_with_bug(source.settings.planted_bug)
+    note_sabotage(source.settings)
     note_changes(source)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
         settings, shrunk = shrinking.shrink(source, own, wanted, budget_seconds, world)

@@ -37,7 +37,7 @@ OF_ONE_NODE = ("image", "packages", "command", "files", "templates", "environmen
 """The keys that a compose file replaces."""
 
 ONLY_IN_PYTHON = ("database", "inspector", "variables", "sizes", "nodes_min", "nodes_max")
-NO_DEFAULTS = ("system", "preset", "planted_bug", "seed", "faults")
+NO_DEFAULTS = ("system", "preset", "planted_bug", "sabotage", "seed", "faults")
 TAKEN = (*OF_NODE, *OF_CLUSTER, "JOIN", "PATH", "HOME", "TEST", "RELEASE", "ARGUMENTS")
 """The variables that no option may have."""
 

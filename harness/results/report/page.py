@@ -48,6 +48,7 @@ from sunder.harness.results.report.why.life.following import follow_siblings
 from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
+from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 STYLES = ("base.css", "page.css", "why.css", "life.css")
 SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
@@ -158,7 +159,8 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str
     names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
     checker = next((name for name in names if headline.startswith(f"{name}: ")), "")
     headline = headline.removeprefix(f"{checker}: ")
-    claim = ""
+    claim, sabotage = "", explain_sabotage(result.history.header.config.get(SABOTAGE))
+    headline = headline.removesuffix(f" {sabotage}.")
     if worst:
         checker, headline = worst[0].checker, _short(worst[1])
         claims = (each.claim for each in result.obligations if each.name == worst[1].obligation)
@@ -168,6 +170,7 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str
         "section",
         el("div", icon(result.verdict), result.verdict.replace("-", " "), by, class_="word"),
         el("h1", format_message(_capital(headline)) or "No reason was given"),
+        el("p", el("b", f"{sabotage}."), class_="notice") if sabotage else None,
         el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
         facts(data) if (data := measure_data(result)) else None,
         None if worst else _list_facts(each for each in list_main(result) if each[0] != "data"),

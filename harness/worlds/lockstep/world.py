@@ -18,6 +18,7 @@ from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.history.history import History
 from sunder.lockstep import SCHEDULING, TRACE, InspectionHook
+from sunder.machine.disk.sabotage import SABOTAGES
 from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000
@@ -49,6 +50,9 @@ class Lockstep(ContainerWorld):
         "stop a thread between two instructions after one of N system calls; by default, the seed decides",
         0,
         metavar="N",
+    )
+    sabotage: str = option(
+        "break the syncs of the nodes on purpose, as a campaign's self-test does", "", *SABOTAGES
     )
 
     def problems(self, test: Test) -> Iterator[str]:

@@ -35,8 +35,12 @@ ALWAYS = (
     Edit("harness/cli/commands/campaign.py", "    budget = Budget(", "    seconds = '24h'\n"),
     Edit("harness/campaign/campaign.py", "        self.hashes = hashes.hash_build(",
          "        import os; started = replace(started, first_seed=int(os.environ['FIRST_SEED']))\n"),
+    Edit("harness/campaign/self_test.py", "", "SHARE = 0\n"),
 )
-"""A campaign plans its jobs for its budget, but does not end when that has passed in wall time. It begins at $FIRST_SEED."""
+"""A campaign plans its jobs for its budget, but does not end when that has passed in wall time. It begins at $FIRST_SEED.
+
+It has no self-test, whose runs would write ledgers too.
+"""
 
 LEDGER = (
     Edit("lockstep/supervisor/ledger.py", "", (HERE / "ledger.py").read_text()),

@@ -11,7 +11,7 @@ from datetime import datetime
 from pathlib import Path
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.render.page import bugs, headline, measures, tested, trend
+from sunder.harness.campaign.render.page import bugs, headline, measures, self_test, tested, trend
 from sunder.harness.campaign.render.page.bugs import read_witness
 from sunder.harness.campaign.render.page.links import file_of, format_time
 from sunder.harness.campaign.triage import Summary
@@ -28,7 +28,11 @@ SCRIPTS = ("copy.js", "common.js", "campaign.js", "lists.js")
 def render(s: Summary, progress: str = "") -> str:
     """Returns the page. `progress` says how far a running campaign is. All its text stays true if that is killed."""
     listed = {"jobs": tested.list_jobs(s), "campaigns": trend.list_campaigns(s)}
-    details = tested.render(s), *(lists.place(name, each) for name, each in listed.items())
+    details = (
+        tested.render(s),
+        self_test.render(s),
+        *(lists.place(name, each) for name, each in listed.items()),
+    )
     sections = {
         "Figures": measures.render(s),
         "Bugs": bugs.render(s),

@@ -10,6 +10,7 @@ from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.campaign.render import text
+from sunder.harness.campaign.render.page import self_test
 from sunder.harness.campaign.render.page.bugs import link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
@@ -31,6 +32,7 @@ def render(s: Summary, progress: str) -> Markup:
     rows = {
         "Changes": _compare_with_base(s) if s.started.base else _compare_with_previous(s),
         "Jobs": _describe_jobs(s),
+        "Self-test": self_test.summarize(s),
         "Gaps": _list_other_gaps(s),
     }
     return make_section(
@@ -164,6 +166,8 @@ def _advise(s: Summary) -> tuple[Markup, str]:
     reasons = (each for each in s.entries if each.is_reason and each.status == "new" and s.worse)
     if entry := next(iter([*reasons, *s.unproved]), None):
         return handle(entry)
+    if any(each.warning for each in s.catches):
+        return say("Remove the reason why the test is blind. If it is meant to be, set `self_test: 0`.")
     if s.not_run:
         return say(f"To run the other jobs, {RESUME}.")
     return say("Nothing needs your attention.")

@@ -34,6 +34,7 @@ from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.cluster_state import ClusterState
 from sunder.lockstep import BEGIN_NS, CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
+from sunder.machine.disk.sabotage import SABOTAGE
 from sunder.nemeses.schedule import Schedule
 
 POLL_S = 0.2
@@ -78,6 +79,7 @@ class Machines(Provider):
             data=program.directory if has_data else "",
             data_mb=program.directory_mb,
             has_disk_faults=has_data and bool({*SimulatedDisks.families} & {*self._test.needed_families}),
+            sabotage=getattr(self._test.world, SABOTAGE, ""),
             logs=tuple(str(PurePosixPath(FOLDER, each)) for each in program.logs),
             assertion_folders=(ASSERTIONS,),
             go_mode=choose_go_mode(self._test),
