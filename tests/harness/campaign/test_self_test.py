@@ -120,6 +120,7 @@ def test_ordinary_jobs_can_show_that_the_test_is_blind(record: AnyRecord, reason
     said = f"he test is blind to syncs that return early: {reason}."
     assert said in page.render(s) and text.markdown(s).count(said) == 1
     assert (said in text.state(s)) == (jobs == 20)
+    assert ("Let power losses reach the data" in page.render(s)) == (reason == OUTSIDE)
 
 
 def test_only_the_page_says_that_a_campaign_was_too_short() -> None:

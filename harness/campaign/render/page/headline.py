@@ -157,6 +157,9 @@ def _advise(s: Summary) -> tuple[Markup, str]:
         )
         if cause := next(causes, None):
             return handle(cause)
+        unreached = next((each.unreached for each in s.jobs if each.unreached), "")
+        if unreached and any(each.is_blind for each in s.catches):
+            return say(f"Let power losses reach the data: {unreached}.")
         return say("Let the campaign test more: give it a larger `--budget`, more seeds, or longer jobs.")
     if slowest := _find_slowest(s):
         words = (
@@ -167,7 +170,9 @@ def _advise(s: Summary) -> tuple[Markup, str]:
     if entry := next(iter([*reasons, *s.unproved]), None):
         return handle(entry)
     if any(each.warning for each in s.catches):
-        return say("Remove the reason why the test is blind. If it is meant to be, set `self_test: 0`.")
+        return say(
+            "Remove the cause that the headline names, or raise `--budget`. `self_test: 0` accepts it."
+        )
     if s.not_run:
         return say(f"To run the other jobs, {RESUME}.")
     return say("Nothing needs your attention.")
