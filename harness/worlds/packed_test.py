@@ -25,6 +25,7 @@ class PackedTest(msgspec.Struct, frozen=True):
     settings: Settings
     schedule: bytes
     lean: bool
+    is_impatient: bool
 
     def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:
         """Loads the plugins and then `classes`, and builds the test. Raises UsageError with `remedy` if a class is missing."""
@@ -36,13 +37,14 @@ class PackedTest(msgspec.Struct, frozen=True):
         except UsageError as mistake:
             raise UsageError(f"{mistake}. {remedy}") from None
         schedule = load_schedule(self.schedule) if self.schedule else None
-        return label(make_test(self.settings, schedule, lean=self.lean))
+        test = make_test(self.settings, schedule, lean=self.lean)
+        return label(replace(test, is_impatient=self.is_impatient))
 
 
 def pack(test: Test) -> PackedTest:
     """Leaves out the parts of a schedule that the controller does not read."""
     schedule = b"" if test.schedule is None else encode_schedule(strip_config(test.schedule))
-    return PackedTest(make_settings(test), schedule, test.lean)
+    return PackedTest(make_settings(test), schedule, test.lean, test.is_impatient)
 
 
 def move_inside(test: Test, inside: type[World], **more: Any) -> Test:

@@ -19,6 +19,7 @@ from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.controls import prove_clients, prove_connections
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.members import Members
+from sunder.harness.core.cluster.patience import Patience
 from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client, Node, has_leader, has_method
@@ -79,6 +80,7 @@ class RunningCluster(Cluster):
         self.software: Mapping[str, str] = {}
         """The versions of the tested software by name, or the digests of its images. Empty until the nodes run."""
         self.formation = Formation(self)
+        self.patience = Patience(self)
         self.controls = Controls()
         self.membership = Members(self)
         self.streams = Streams()

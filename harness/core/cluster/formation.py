@@ -17,6 +17,7 @@ from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, writers
 from sunder.harness.core.cluster.direct import MISTAKES
+from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.spec.client import describe, on_client
 from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.parts import Replication, Timing
@@ -237,12 +238,22 @@ class Formation:
             return None
         clock = asyncio.get_running_loop()
         began = clock.time()
-        end = began + max(Timing.of(self.database).formation_seconds, self.cluster.test.recovery_time_seconds)
-        while (formed := await self.prove()).decline(before) and clock.time() < end:
+        own = max(Timing.of(self.database).formation_seconds, self.cluster.test.recovery_time_seconds)
+        while (formed := await self.prove()).decline(before):
+            awaited = [*formed.silent] or [CLUSTER]
+            if clock.time() >= began + self._find_limit_seconds(*awaited, own=own):
+                break
             await asyncio.sleep(5 * POLL_S)
         return (
             replace(formed, waited_seconds=round(clock.time() - began)) if formed.decline(before) else formed
         )
+
+    def _find_limit_seconds(self, *subjects: str, own: float = 0) -> float:
+        """Returns how long to wait. By default, the wait's `own` limit is the time in which a cluster must form."""
+        own = own or Timing.of(self.database).formation_seconds
+        if self.first is None:  # nothing is overdue before the run
+            return own
+        return self.cluster.patience.find_limit_ns(own * 1e9, *subjects) / 1e9
 
     async def _refusal(self, operations: CanaryOperations, node: str) -> tuple[str, str]:
         """Returns the node, and why it does not accept a write. The reason is empty if it does."""
@@ -258,7 +269,7 @@ class Formation:
         Raises _NoCanary if no node accepts the writes in time.
         """
         clock = asyncio.get_running_loop()
-        end = clock.time() + Timing.of(self.database).formation_seconds
+        end = clock.time() + self._find_limit_seconds(CLUSTER)
         while True:
             failures: list[Op] = []
             for writer in writers(self.cluster):
@@ -270,6 +281,7 @@ class Formation:
                     with closing(canary):
                         done = await canary.write(writer) if done.type == "ok" else done
                 if done.type == "ok":
+                    self.cluster.patience.note_service(CLUSTER)
                     return writer, canaries, empty.value
                 failures.append(done)
             if clock.time() > end or all(each.meta["is_mistake"] for each in failures):
@@ -288,20 +300,19 @@ class Formation:
     async def _await(self, node: str, canary: Canary, empty: Any) -> str:
         """Reads a canary until the node returns it. Returns one of OUTCOMES, or the error of a node that never answered."""
         clock = asyncio.get_running_loop()
-        began, outcome = clock.time(), ""
+        began, outcome, limit = clock.time(), "", self._find_limit_seconds(node)
         with closing(canary):
             while True:
                 read = await canary.read(node)
                 if read.type == "ok" and read.value != empty:
+                    self.cluster.patience.note_service(node)
                     return "saw"
                 if read.type == "ok" or outcome == "missed":
                     outcome = "missed"
                 else:
                     outcome = "standby" if self._stands_by(node, read) else read.error or ""
                 waited = clock.time() - began
-                if waited > Timing.of(self.database).formation_seconds or (
-                    outcome == "standby" and waited > REFUSAL_S
-                ):
+                if waited > limit or (outcome == "standby" and waited > REFUSAL_S):
                     return outcome
                 await asyncio.sleep(POLL_S)
 

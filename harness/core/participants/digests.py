@@ -33,9 +33,11 @@ class Digests(Participant):
         declared = session.header.guarantees.get("digests")
         seconds = cast("dict[str, Any]", declared).get("seconds_max") if isinstance(declared, dict) else None
         self._limit_ns = math.ceil(seconds * SECOND) if seconds else session.test.recovery_ns
-        """How long the checker lets a member differ."""
+        """How long the checker lets a member differ. Once a difference is proved, the last comparison is short."""
         self._silent = set[str]()
         """The members that have once given no digest for all this time. No later round waits for them."""
+        self._has_stood_still = False
+        """Whether the latest comparison has ended because no answer had changed for the whole limit."""
         self._loaded_ns = 0
         """The time that comparisons have taken while clients worked."""
 
@@ -78,6 +80,8 @@ class Digests(Participant):
         answers = await self._compare(is_done, stage="loaded" if is_loaded else "round", round=number)
         self._loaded_ns += (world.now_ns() - began_ns) * is_loaded
         self._silent |= {node for node, own in answers.items() if not own[-1].digest}
+        if self._has_stood_still and len({own[-1] for own in answers.values() if own[-1].digest}) > 1:
+            self._limit_ns = min(self._limit_ns, self.session.test.short_wait_ns)
         return (
             "" if is_done(answers) else "the members did not report the same digest within the recovery time"
         )
@@ -107,10 +111,12 @@ class Digests(Participant):
                 for node in answers
             ]
             while answers:
-                is_last = world.now_ns() > min(changed_ns + limit_ns, began_ns + 3 * limit_ns)
+                self._has_stood_still = world.now_ns() > changed_ns + limit_ns
+                is_last = self._has_stood_still or world.now_ns() > began_ns + 3 * limit_ns
                 latest = await asyncio.gather(*(each.digest() for each in connections))
                 for (node, own), said in zip(answers.items(), latest, strict=True):
                     is_new = not own or (own[-1].digest, own[-1].position) != (said.digest, said.position)
+                    self._has_stood_still &= not is_new
                     if is_new or is_last:
                         own.append(said)
                         self._record(node, said, **meta)

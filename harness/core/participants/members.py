@@ -12,6 +12,7 @@ from sunder.checkers.health.members import UNTESTED
 from sunder.checkers.observations import MAJORITY_WRITE, MajorityWrite
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
+from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.rounds.reads import begin_at
@@ -72,7 +73,8 @@ class MemberProof(Participant):
     async def _write(self, nodes: list[str]) -> str:
         """Writes through each node in turn. Returns the last error if all still fail after the time for a failover."""
         cluster, world = self.session.cluster, self.session.world
-        end_ns, error = world.now_ns() + self.session.test.recovery_ns, ""
+        limits_ns = (cluster.patience.find_limit_ns(cluster.test.recovery_ns, e) for e in (CLUSTER, *nodes))
+        end_ns, error = world.now_ns() + min(limits_ns), ""  # the write needs each of them
         while True:
             is_last = world.now_ns() > end_ns
             for node, operations in product(nodes, list_canary_operations(cluster)):

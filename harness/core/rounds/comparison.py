@@ -51,6 +51,11 @@ class Comparison:
         self.difference = ""
         """What still differed when `run` ended."""
 
+    @property
+    def silent(self) -> dict[str, str | None]:
+        """The expected nodes that did not answer, each with its error."""
+        return {}
+
     def nodes_are_back(self) -> None:
         self._recovered_ns = self._world.now_ns()
 
@@ -63,8 +68,9 @@ class Comparison:
         parameters: Mapping[str, Any] = self._guarantees.get("convergence") or {}
         # Continue a little after the limit, because only a difference after the limit proves a violation.
         allowed_ns = max(self._session.test.recovery_ns, parameters.get("seconds_max", 0) * 1.2e9)
+        patience_ns = self._session.cluster.patience.find_limit_ns(self.patience_ns)
         return self._world.now_ns() >= max(
-            self._recovered_ns + self.patience_ns, self._began_ns + allowed_ns * is_judged
+            self._recovered_ns + patience_ns, self._began_ns + allowed_ns * is_judged
         )
 
 
@@ -179,7 +185,6 @@ class KeyComparison(Comparison):
 
     @property
     def silent(self) -> dict[str, str | None]:
-        """The expected nodes that did not answer, each with its error."""
         return {node: error for node, error in self._errors.items() if node in self._expected}
 
     async def run(self) -> None:
@@ -272,6 +277,8 @@ class KeyComparison(Comparison):
             asks = [ask_for(part, key.name, final=True) for key in own]
             results += await perform_all(self._world, clients[:count], asks, goes_on=goes_on)
         found = {at: done for at, done in enumerate(results) if done and done.type == "ok"}
+        if found:
+            self._session.cluster.patience.note_service(node)
         if len(found) < len(keys):
             errors = (done.error for done in results if done and done.type != "ok")
             self._errors[node] = next(errors, f"it had answered only some keys after {limit_seconds:g} s")

@@ -7,6 +7,7 @@ from sunder.harness.core.cluster.formation import REFUSAL_S
 from sunder.harness.core.rounds.reads import read_keys
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication, Timing
+from sunder.history.generator import SECOND
 from sunder.history.op import READER
 
 
@@ -55,7 +56,14 @@ async def _read(
         session.open_client(f"{name}/{number}" if number else name, nodes, keeps_connection=False)
         for number in range(session.test.world.pacing.readers_max)
     ]
-    patience_seconds = Timing.of(session.database).last_read_seconds
+    seconds = Timing.of(session.database).last_read_seconds
     if is_brief:
-        patience_seconds = min(patience_seconds, REFUSAL_S)
-    return await read_keys(session, clients, keys, {"final": True}, patience_seconds)
+        seconds = min(seconds, REFUSAL_S)
+    patience, began_ns = session.cluster.patience, session.world.now_ns()
+    limit_ns = patience.find_limit_ns(seconds * SECOND, *nodes)
+    unread = await read_keys(session, clients, keys, {"final": True}, limit_ns / SECOND)
+    if len(unread) < len(keys) and len(nodes) == 1:
+        patience.note_service(*nodes)
+    elif keys and len(unread) == len(keys) and not is_brief:
+        patience.give_up(began_ns, *nodes)
+    return unread

@@ -7,6 +7,7 @@ from itertools import islice
 from msgspec.structs import replace
 
 from sunder.checkers.health.operations import kind_of_request
+from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.rounds.new_keys import explain_unusable_keys
@@ -54,7 +55,9 @@ async def perform_every_kind(session: Session) -> list[str]:
         offered = {*workload.operations}
         missing = {f for f in offered if f != "delete" or has_method(session.database.client, f)}
     used, failing, names = list[str](), set[str](), map(LATE.format, session.late_clients)
-    end_ns = world.now_ns() + max(test.recovery_ns + RECOVERY_NS_MIN, world.restart_ns)
+    patience, began_ns = session.cluster.patience, world.now_ns()
+    own_limit_ns = max(test.recovery_ns + RECOVERY_NS_MIN, world.restart_ns)
+    end_ns = began_ns + patience.find_limit_ns(own_limit_ns, CLUSTER)
     invokers = partial(session.invoker, options=options)
     with closing(session.open_client(lambda: next(names), world.nodes, invokers=invokers)) as client:
         # Each attempt takes the next operation, because a write without an answer must not be repeated.
@@ -72,6 +75,10 @@ async def perform_every_kind(session: Session) -> list[str]:
             else:
                 (failing.discard if done.error_class == "unchanged" else failing.add)(kind)
                 await world.sleep(RETRY_NS)
+    if not missing:
+        patience.note_service(CLUSTER)
+    elif world.now_ns() > end_ns:  # the nodes that serve reads show that at once
+        patience.give_up(began_ns, *world.nodes)
     return [*dict.fromkeys(used)]
 
 

@@ -50,7 +50,9 @@ class Load:
         if self._interpreter.is_stopped or (round.number and not round.has_more):
             return False
         round.number += 1
+        began_ns = self._now_ns()
         if not await round.await_service():
+            self._session.cluster.patience.give_up(began_ns, *self._session.world.nodes)
             seconds = f"{self._clients.patience_ns / SECOND:.0f}"
             return self.end_early(
                 f"clients were not served for {seconds} s before the faults of round {round.number}"

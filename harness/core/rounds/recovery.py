@@ -5,6 +5,7 @@ from contextlib import suppress
 
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.verdict import Undecidable
+from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.late_operations import RECOVERY_NS_MIN, perform_every_kind
 from sunder.harness.core.rounds.stopwatch import Stopwatch
@@ -80,11 +81,15 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
     """The absent nodes that may still come back."""
     # A node that has just been restarted may need longer than the time that the user allows for the recovery.
     longest_ns = max(test.recovery_ns, world.restart_ns)
-    while world.now_ns() - began < (test.recovery_ns if formed and not late else longest_ns):
+    patience = session.cluster.patience
+    limits_ns = {each: patience.find_limit_ns(longest_ns, each) for each in (CLUSTER, *world.nodes)}
+    awaited = [CLUSTER]
+    while world.now_ns() - began < max((limits_ns[each] for each in awaited), default=test.recovery_ns):
         await world.sleep(OBSERVE_EVERY_NS)
         absent = await world.absent()
         late = {node for node, reason in absent.items() if reason != EXITED}
         formed = await session.cluster.formation.has_formed()
+        awaited = [*late] or ([] if formed else [CLUSTER])
         if formed and not late_keys and not late:
             late_keys = await _use_workloads(session)
             if isinstance(session.workload, PassThrough):  # it has written keys that the final reads need
@@ -95,6 +100,7 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
             break
         if len(absent) == len(world.nodes) and not late:
             break  # no node can come back
+    patience.give_up(began, *awaited)
     if late and formed and not late_keys:
         late_keys = await _use_workloads(session)
     session.inspector.after_recovery()

@@ -4,6 +4,7 @@ sunder asks the victims at once, because a node that has just come back is the m
 it waits for service, and compares all members. Then it reads the keys of this round and some older ones.
 """
 
+from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
@@ -85,6 +86,7 @@ class Examiner:
         finally:
             for task in tasks:
                 task.cancel()
+        session.cluster.patience.give_up(began_ns, *comparison.silent)
         problem = problem or await self._judge(comparison)
         read = 0
         for part, own in () if problem else keys:
@@ -133,8 +135,8 @@ class Examiner:
     async def _await_nodes(self, stopwatch: Stopwatch) -> str:
         """Waits until all nodes serve clients, and the cluster has formed. Returns what is wrong if that takes too long."""
         session, world = self._session, self._session.world
-        limit_ns = max(session.test.recovery_ns, world.restart_ns)
-        end_ns = world.now_ns() + limit_ns
+        patience, began_ns = session.cluster.patience, world.now_ns()
+        limit_ns = patience.find_limit_ns(max(session.test.recovery_ns, world.restart_ns))
         while True:
             absent = await world.absent()
             late = {node: why for node, why in absent.items() if why != EXITED}
@@ -142,9 +144,10 @@ class Examiner:
                 return "no node was running"
             if not late and await session.cluster.formation.has_formed():
                 return ""
-            if world.now_ns() >= end_ns:
+            if world.now_ns() >= began_ns + limit_ns:
                 break
             await world.sleep(stopwatch.pause_ns)
+        patience.give_up(began_ns, *(late or [CLUSTER]))
         if late:
             return f"{', '.join(late)} did not serve clients for {limit_ns / SECOND:g} s ({next(iter(late.values()))})"
         return f"the cluster did not form for {limit_ns / SECOND:g} s{session.cluster.formation.problem}"

@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.guarantees import ResourceGuarantee
 from sunder.checkers.health.failover import HALF_ALIVE
+from sunder.checkers.health.recovery import SECONDS_MIN
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
@@ -47,6 +48,9 @@ class Script(Protocol):
 
 
 WEATHER_NS_MAX = 100_000_000
+
+FAILOVER_ELECTIONS = 4
+"""The usual time for a failover, in election timeouts."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
@@ -147,6 +151,8 @@ class Test:
     """The recorded operations and faults of an earlier run, which this test repeats."""
     lean: bool = False
     """Whether to skip everything that the verdict on the clients' operations does not need."""
+    is_impatient: bool = False
+    """Whether all waits for service are short. Such a run may accuse a slow node, so it is only a hint for shrinking."""
     reached: frozenset[str] | None = None
     """The functions that earlier jobs of a campaign have reached. With them, the run records which others it reaches."""
     name: str = ""
@@ -328,6 +334,11 @@ class Test:
     @property
     def recovery_ns(self) -> int:
         return int(self.recovery_time_seconds * 1e9)
+
+    @property
+    def short_wait_ns(self) -> int:
+        """A wait that is long enough for an ordinary failover."""
+        return max(round(SECONDS_MIN * 1e9), FAILOVER_ELECTIONS * self.election_ns)
 
     @property
     def observes(self) -> bool:

@@ -117,6 +117,15 @@ def test_a_member_that_is_stuck_for_a_while_is_seen_although_it_recovers() -> No
     )
 
 
+@pytest.mark.parametrize(("last_read_seconds", "verdict"), [(30, "invalid"), (55, "unknown")])
+def test_a_stuck_node_gets_its_declared_time_once(last_read_seconds: int, verdict: str) -> None:
+    timing = sunder.Timing(last_read_seconds=last_read_seconds)
+    stuck = type("Stuck", (LogStore,), {"timing": timing})(defect="stuck-for-a-minute")
+    more: Any = {"nemesis_interval_seconds": 1, "recovery_time_seconds": 10, "time_seconds": 4, "seed": 2}
+    result = run(stuck, [KILL], world=sunder.Simulator(nodes=1), **more)
+    assert result.verdict == verdict, result
+
+
 def with_client(base: type[LogStore], **attributes: Any) -> LogStore:
     return type("Mine", (base,), {"client": type("Own", (Client,), attributes)})()
 

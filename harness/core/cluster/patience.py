@@ -1,0 +1,60 @@
+"""Lets a run wait only once for something that does not recover.
+
+Many steps wait for service: the end of a round, the recovery, the final reads, and the last proofs. Each has its own limit.
+If one of them gives up, the later ones count its time too. They end when the database has had all the time that it declares.
+A success, or a step of the nemesis, gives them their own limits back.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from sunder.harness.core.spec.parts import Timing
+from sunder.history.generator import SECOND
+
+if TYPE_CHECKING:
+    from sunder.harness.core.cluster.cluster import RunningCluster
+
+CLUSTER = ""
+"""The subject of a wait for the whole cluster: until it has formed, and serves every kind of operation."""
+
+
+class Patience:
+    """Knows what is overdue. The subject of a wait is `CLUSTER`, or a node that must serve reads."""
+
+    def __init__(self, cluster: RunningCluster) -> None:
+        self._cluster = cluster
+        self._since_ns: dict[str, int] = {}
+        """For each overdue subject, the start of the first wait that has given up."""
+
+    def find_limit_ns(self, own_ns: float, *subjects: str) -> int:
+        """Returns how long to wait from now, until one of the subjects serves. `own_ns` is the wait's own limit.
+
+        Even an overdue subject gets a short wait, because it may have just come back.
+        """
+        test, world = self._cluster.test, self._cluster.world
+        if test.is_impatient:
+            return int(min(own_ns, test.short_wait_ns))
+        if not (subjects and all(each in self._since_ns for each in subjects)):
+            return int(own_ns)
+        last_read_ns = Timing.of(test.database).last_read_seconds * SECOND
+        declared_ns = max(test.recovery_ns + last_read_ns, world.restart_ns)
+        end_ns = max(self._since_ns[each] for each in subjects) + declared_ns
+        return int(min(own_ns, max(test.short_wait_ns, end_ns - world.now_ns())))
+
+    def give_up(self, since_ns: int, *subjects: str) -> None:
+        """Notes that these subjects have not served during a whole wait, which began at `since_ns`."""
+        formed = self._cluster.formation.first
+        has_roles = formed is None or formed.standbys  # then a node may refuse reads by design
+        if {*subjects} >= {*self._cluster.world.nodes}:
+            subjects = (*subjects, CLUSTER)
+        for each in subjects:
+            if each == CLUSTER or not has_roles:
+                self._since_ns.setdefault(each, since_ns)
+
+    def note_service(self, subject: str) -> None:
+        self._since_ns.pop(subject, None)
+
+    def renew(self) -> None:
+        """Forgets all earlier waits, because a fault or a heal has changed the cluster."""
+        self._since_ns.clear()
