@@ -240,6 +240,8 @@ class Checker:
     """If not, no beginning of a valid history may be invalid, even while some operations are open."""
     keeps_anomalies: ClassVar[bool] = False
     """Whether the same holds for a checker that needs the final reads, because they only show further anomalies."""
+    early_kinds: ClassVar[tuple[str, ...]] = ()
+    """If that holds only for some kinds of its anomalies, these kinds. Only a run without windows looks for them."""
     spans_keys: ClassVar[bool] = False
     """Whether it also judges the order in which a client uses different keys."""
     watches: ClassVar[str] = ""

@@ -88,6 +88,7 @@ class Availability(Checker):
     }
     finds = "outage"
     needs_recovery = True
+    early_kinds = (recovery.HUNG_NODE, failover.NO_FAILOVER)
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

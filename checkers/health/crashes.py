@@ -97,6 +97,7 @@ class Crashes(Checker):
     guarantee = bool | CrashGuarantee
     kinds = {"node": "{} never crashes, stops in time, and returns after every fault"}
     finds = "crash"
+    early_kinds = (stops.HUNG_STOP,)
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

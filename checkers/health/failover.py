@@ -1,7 +1,6 @@
 """Finds a cluster that accepts no write while a single node is away, although it guarantees a failover."""
 
 from collections.abc import Iterator
-from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -12,10 +11,12 @@ from sunder.checkers.health.operations import is_write
 from sunder.checkers.health.recovery import ATTEMPTS_MIN, advise_restart
 from sunder.checkers.health.steps import description, evidence
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.verdict import Anomaly, anomaly, get_guarantee_options
+from sunder.checkers.verdict import Anomaly, Step, anomaly, get_guarantee_options
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE
 from sunder.nemeses.harm import Harm
+
+NO_FAILOVER = "no-failover"
 
 AWAY = {
     Harm.DOWN: "dead",
@@ -31,24 +32,25 @@ SYNC_SECONDS = 0.001
 
 
 def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomaly]:
-    """Judges each fault that has hit one node of a settled cluster, until the next step of the nemesis."""
+    """Judges each fault that has hit one node of a settled cluster, until the next step or the end of the history."""
     declared = get_guarantee_options(history, "availability")
     if not (seconds_max := declared.get("failover_seconds_max")):
         return
     steps = [op for op in history.nemesis if op.parent is None]
-    for before, (fault, after) in zip([None, *steps], pairwise(steps), strict=False):
+    ends = [op.invoke for op in steps[1:]]
+    if "heal" not in history.phases:  # the run has stopped, or it goes on
+        ends.append(history.event(len(history) - 1))
+    for before, fault, after in zip([None, *steps], steps, ends, strict=False):
         due_ns = fault.end_ns + seconds_max * 1e9
         is_settled = before is None or (before.f == SETTLE and evidence(before).get("verified"))
         is_alone = is_settled and evidence(fault).get("verified")
         node, state = _find_absent_node(history, fault, seconds_max)
         if not (
-            is_alone
-            and due_ns < after.invoke.time
-            and state in (*AWAY.values(), *declared.get("failover_if", ()))
+            is_alone and due_ns < after.time and state in (*AWAY.values(), *declared.get("failover_if", ()))
         ):
             continue
         # A write that has timed out has no `end`, because it may still take effect.
-        ended = (op for op in history.client if op.complete and op.complete.index < after.index)
+        ended = (op for op in history.client if op.complete and op.complete.index <= after.index)
         writes = [op for op in ended if fault.end < op.index and _is_write(op)]
         late_ns = (fault.end_ns + due_ns) / 2
         # The absent node may finish some writes before it notices the fault. But if only its disk hangs, such a write
@@ -63,26 +65,35 @@ def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomal
             len(refused) >= ATTEMPTS_MIN
             and refused[-1].end_ns > due_ns
             and {*asked, node} >= {*history.header.serving}
-            and not excuses.excuse(Symptom((Kind.NO_FAILOVER,), Span(fault.invoke.time, after.invoke.time)))
+            and not excuses.excuse(Symptom((Kind.NO_FAILOVER,), Span(fault.invoke.time, after.time)))
         ):
             how = HALF_ALIVE.get(state) or f"was {state}"
             message = (
                 f"No failover: while only {node} {how}, the other nodes accepted none of {len(refused)} writes "
                 f"in {(refused[-1].end_ns - fault.end_ns) / 1e9:.0f} s ({refused[-1].error})"
             )
-            witness = [
-                (fault, "the only fault"),
-                (refused[0], "the first attempt"),
-                (refused[-1], "the last attempt"),
-            ]
+            witness = [(fault, "the only fault"), *_choose_attempts(refused)]
             if state in HALF_ALIVE:
                 message += (
                     f". It declares `fails_over`; if that excludes this case, add `no_failover_if: [{state}]`"
                 )
             found = anomaly(
-                "no-failover", None, message + advise_restart(history), witness, obligation="availability"
+                NO_FAILOVER, None, message + advise_restart(history), witness, obligation="availability"
             )
             yield replace(found, origin=state) if state in HALF_ALIVE else found
+
+
+def _choose_attempts(refused: list[Operation]) -> list[Step]:
+    """Returns enough attempts to prove the anomaly, so that shrinking keeps them. Each node's last one is among them."""
+    first, last = refused[0], refused[-1]
+    of_nodes = {op.node: op for op in refused}.values()
+    chosen = [*{op.index: op for op in (first, last, *of_nodes, *reversed(refused))}.values()]
+    others = chosen[2 : max(ATTEMPTS_MIN, 1 + len(of_nodes))]
+    return [
+        (first, "the first attempt"),
+        (last, "the last attempt"),
+        *((op, "another attempt") for op in others),
+    ]
 
 
 def list_untested_states(history: History) -> list[str]:

@@ -26,6 +26,7 @@ from sunder.history.op import SETTLE
 from sunder.nemeses.harm import DISK_ERRORS
 
 OBLIGATION = "availability"
+HUNG_NODE = "hung-node"
 
 ATTEMPTS_MIN = 5
 SECONDS_MIN = 5.0
@@ -95,7 +96,7 @@ def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Pro
             own = (op for op in history.client if op.node == silence.node)
             context += list_last_answers(history, own, probe.end_ns, _has_any_answer, "answered")
             yield anomaly(
-                "hung-node",
+                HUNG_NODE,
                 None,
                 f"Hung node: {text}",
                 steps,

@@ -16,6 +16,8 @@ from sunder.nemeses.process import Stop
 KILLED_LATE = "killed after its grace period"
 """The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""
 
+HUNG_STOP = "hung-stop"
+
 OVERDUE = "overdue"
 """The entry in the evidence of a stop that has an `Overdue` for each node that has outlasted a declared limit."""
 
@@ -74,7 +76,7 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
             if all(each.was_killed for each in requests):
                 message += ". No stop has worked, so also check that the signal reaches the server"
             yield anomaly(
-                "hung-stop",
+                HUNG_STOP,
                 None,
                 message,
                 [(step, f"{node} did not exit")],

@@ -1,9 +1,13 @@
 """Looks for the first failure of a short run, by judging its whole history so far. The run's verdict does not use this."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 
-from sunder.checkers.health.steps import family_of
+from msgspec.structs import replace
+
+from sunder.checkers.health.failover import NO_FAILOVER
+from sunder.checkers.health.faults import Faults
+from sunder.checkers.health.steps import evidence, family_of
 from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
@@ -13,9 +17,9 @@ from sunder.harness.judging import verdicts
 from sunder.harness.judging.failure import list_failures
 from sunder.harness.judging.live import Findings, Question
 from sunder.history.excerpt import Excerpt
-from sunder.history.history import History
+from sunder.history.history import NEVER, History
 from sunder.history.journal import read_journal
-from sunder.history.op import BACKUP
+from sunder.history.op import BACKUP, SETTLE
 
 
 class PrefixJudge:
@@ -42,6 +46,7 @@ class PrefixJudge:
             observations = Excerpt(history.header, history.harness_events)
             found = [
                 *_check(history, (each for each in checkers if each.proves_early())),
+                *self._find_early_kinds(history, checkers, question),
                 *_check(observations, (each for each in checkers if each.watches)),
             ]
         checks = verdicts.conclude(history, found).checks
@@ -52,10 +57,22 @@ class PrefixJudge:
                 return Findings(each.fingerprint)
         return Findings()
 
+    def _find_early_kinds(
+        self, history: History, checkers: Iterable[type[Checker]], question: Question
+    ) -> Iterator[Verdict]:
+        """A missed failover counts only when its round has settled. Until then, the cluster may be broken for good."""
+        settles = (op for op in history.nemesis if op.f == SETTLE and evidence(op).get("verified"))
+        settled = NEVER if question == "any anomaly" else max((op.index for op in settles), default=0)
+        for verdict in _check(history, (each for each in checkers if each.early_kinds)):
+            early = (each for each in verdict.anomalies if each.kind in CHECKERS[verdict.checker].early_kinds)
+            if anomalies := tuple(a for a in early if a.kind != NO_FAILOVER or min(a.witness) < settled):
+                yield replace(verdict, anomalies=anomalies)
+                yield from _check(history, [Faults])  # a heal that has failed may explain them
 
-def can_judge_early(checker: type[Checker]) -> bool:
-    """Whether a PrefixJudge reports the anomalies of this checker."""
-    return checker.finds in ("crash", "alarm") or checker.proves_early()
+
+def can_judge_early(checker: type[Checker], kind: str) -> bool:
+    """Whether a PrefixJudge reports the anomalies of this checker and kind."""
+    return checker.finds in ("crash", "alarm") or checker.proves_early() or kind in checker.early_kinds
 
 
 def _check(history: History, checkers: Iterable[type[Checker]]) -> Sequence[Verdict]:

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from commands import ROOT, python
 
+from sunder.history.journal import read_journal
+
 JOURNAL, RAFT = Path(__file__).parent / "inputs/one-journal", ROOT / "tests/benchmarks/raft"
 
 FAILED_SYNC = "{at: 0.3s, fault: error-at-failpoint, nodes: n1, failpoint: 'before *sync *', for: 0.2s}"
@@ -51,6 +53,14 @@ def test_a_single_node_is_judged_by_its_behaviour(
     shutil.copytree(JOURNAL, tmp_path, dirs_exist_ok=True)
     printed = run(tmp_path, faults, declared, f"--time 1.5s --recovery-time 1s --option form={form}")
     assert f"\n{verdict} " in printed and words in printed, printed
+
+
+@pytest.mark.slow
+def test_fail_fast_stops_at_a_hung_node(tmp_path: Path) -> None:
+    shutil.copytree(JOURNAL, tmp_path, dirs_exist_ok=True)
+    words = "--time 30s --recovery-time 1s --option form=keeps-lock --fail-fast"
+    assert "Hung node: n1" in run(tmp_path, FAILED_SYNC, UNCHANGED, words)
+    assert read_journal(tmp_path / "runs/latest/history.jsonl.gz").last_ns < 10e9
 
 
 BEHIND = "{at: 0.3s, fault: partition, shape: isolate, nodes: follower, for: 1.5s}"

@@ -66,6 +66,14 @@ def test_a_half_alive_node_counts_as_away_and_the_message_says_how_to_declare_le
     assert judge(fault, [each for each in BOTH if each != state]) == judge(fault, BOTH, last="ok") == []
 
 
+def test_the_witness_proves_a_missed_failover_even_if_the_run_stops_there() -> None:
+    whole = record(DEAD, [])
+    [found] = find_missed_failovers(whole, Excuses(whole))
+    kept = [event for op in whole.at(found.witness) for event in (op.invoke, op.complete) if event]
+    part = History(whole.header, [msgspec.structs.replace(each, index=-1) for each in kept])
+    assert [each.kind for each in find_missed_failovers(part, Excuses(part))] == ["no-failover"]
+
+
 def test_an_early_write_through_the_absent_node_is_no_failover_unless_only_its_disk_hangs() -> None:
     first = [Op(1, each, "put", "k", 0, node="n1", time=20) for each in ("invoke", "ok")]
     assert judge(DEAF, BOTH, first=first) and not judge(HUNG, BOTH, first=first)

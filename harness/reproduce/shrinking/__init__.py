@@ -3,6 +3,7 @@
 The passes are the same in every world (passes.py). They make candidates (guesses.py, excerpts.py, edits.py). The shrinker
 takes only simpler ones (shrinker.py), and the oracle runs them (oracle.py). Last, pinning.py makes a rare failure frequent.
 The world only says how to repeat a schedule, how often, and what an attempt may leave out.
+A hang is first shrunk with short waits (waits.py).
 """
 
 import time
@@ -26,7 +27,7 @@ from sunder.harness.judging.result import AnomalyKey, Result
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.other_failures import OtherFailures
-from sunder.harness.reproduce.shrinking import passes
+from sunder.harness.reproduce.shrinking import passes, waits
 from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
@@ -41,6 +42,9 @@ FREQUENCY_SHARE, PINNING_ATTEMPTS_MIN = 0.2, 5
 
 NEEDS_SHARE = 2 / 3
 """The share of a campaign's time for finding out what a failure needs."""
+
+SHORT_WAITS_SHARE = 0.9
+"""The share of the time in which the candidates for a hang get short waits."""
 
 GUESSES_FACTOR = 1 / 8
 """Once a schedule has failed again, guesses get only this much of their share."""
@@ -157,7 +161,12 @@ def _search(
         if whole.pins and not whole.pins.attempt:  # a smaller schedule needs other pins
             whole = replace(whole, pins=None)
         s = Shrinker(oracle, source, key, settings, whole, whole.length_ns)
-        if operations_seconds is not None:
+        history = source.read_history() if world.pacing.records_timing and not whole.pins else None
+        if history and waits.has_waited(s.test, history):
+            _reduce_with_short_waits(s, operations_seconds)
+        if operations_seconds is not None and s.knows_needs:
+            oracle.until = 0  # its time for single operations is over too
+        elif operations_seconds is not None:
             _find_needs_first(s, operations_seconds)
         before = copy(s)
         oracle.passed.clear()  # they have passed in another kind of run
@@ -189,6 +198,32 @@ def _search(
         interrupted=s.interrupted,
         why=f"it failed in none of {oracle.count} attempts in {time.monotonic() - began:.0f} s",
     )
+
+
+def _reduce_with_short_waits(s: Shrinker, operations_seconds: float | None) -> None:
+    """Shrinks a copy whose runs wait only briefly. `s` takes a result only if it also fails with the full waits.
+
+    If the smallest one does not, it only recovers slowly. Then an earlier one may still show the hang.
+    """
+    oracle, test, draft = s.oracle, s.test, copy(s)
+    oracle.is_impatient = True
+    with draft.within(SHORT_WAITS_SHARE):
+        if draft.consider(waits.shorten(passes.end_with_witness(s), test), "short waits"):
+            if operations_seconds is not None:
+                _find_needs_first(draft, operations_seconds)
+            _reduce(draft)
+    oracle.is_impatient = oracle.tries_other_seeds = False
+    count, s.futile = len(draft.trail), draft.futile
+    with s.within(1):
+        while count:
+            settings, schedule = draft.trail[count - 1]
+            if s.accept(oracle.once(settings, waits.lengthen(schedule, test), "the full waits")):
+                break
+            count //= 2
+            oracle.check_time()
+    if s.found and count == len(draft.trail):
+        s.knows_needs, s.needed_settings = draft.knows_needs, draft.needed_settings
+    s.interrupted |= draft.interrupted
 
 
 def _find_needs_first(s: Shrinker, rest_seconds: float) -> None:

@@ -15,7 +15,7 @@ from sunder.checkers.health.formation import serving
 from sunder.checkers.verdict import LOST, Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
 from sunder.harness.core.spec.parts import Replication
-from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.test import FAILOVER_ELECTIONS, Test
 from sunder.harness.reproduce.shrinking import edits
 from sunder.history.generator import NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
@@ -33,9 +33,6 @@ TAILS, STARTS = (1, 2, 3, 4, 6, 9, 14, 22), 4
 
 BURST_NS = 50_000_000
 """A tail also has the operations of this time before its first fault."""
-
-ELECTIONS = 4
-"""The time for a failover, in election timeouts."""
 
 
 @dataclass(frozen=True)
@@ -71,7 +68,9 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
     return [each for place, each in enumerate(found) if each not in found[:place]]
 
 
-def list_tails(test: Test, schedule: Schedule, anomaly: Anomaly | None, turn: int) -> Iterator[Schedule]:
+def list_tails(
+    test: Test, schedule: Schedule, anomaly: Anomaly | None, turn: int, *, is_hang: bool = False
+) -> Iterator[Schedule]:
     """Yields ends of a schedule, each from one of its last faults on. The leader then becomes the first leader.
 
     A tail keeps its random numbers. But the nodes' own timers may be in another phase, so it tries several starts.
@@ -85,7 +84,9 @@ def list_tails(test: Test, schedule: Schedule, anomaly: Anomaly | None, turn: in
     latest = [each for each in spans if each.injection.time <= harm_ns][:0:-1]
     rests = [_begin_with(first, spans, schedule) for count, first in enumerate(latest, 1) if count in TAILS]
     # A short run first loses its operations. That is more likely to work, and makes its tails cheaper.
-    rests = [each for each in rests if turn or 3 * _estimate_cost(each) <= _estimate_cost(schedule)]
+    # But a hang needs no particular operations, and each of its attempts is long.
+    is_due = bool(turn) or is_hang
+    rests = [each for each in rests if is_due or 3 * _estimate_cost(each) <= _estimate_cost(schedule)]
     tries = product(range(STARTS), rests)
     for start, rest in sorted(tries, key=lambda each: (1 + each[0]) * _estimate_cost(each[1])):
         lead_ns = Draws(turn).below(test.election_ns, "lead", start)
@@ -199,7 +200,7 @@ class _Run:
             ops=tuple(each for each in moved if isinstance(each, TimedOp)),
             faults=tuple(each for each in moved if isinstance(each, TimedFault)),
             keys=(self.anomaly.key,) if isinstance(self.anomaly.key, str) else self.schedule.keys,
-            end=(times[-1] + ELECTIONS * self.test.election_ns) * self.needs_final_reads,
+            end=(times[-1] + FAILOVER_ELECTIONS * self.test.election_ns) * self.needs_final_reads,
         )
         return pacing.order_events(excerpt, matching)
 
@@ -261,8 +262,8 @@ class _Run:
         for before, event in pairwise(events):
             pause_ns = event.time - before.time
             if isinstance(before, TimedFault) and pause_ns >= election_ns // 2:
-                pause_ns = ELECTIONS * election_ns
-            times.append(times[-1] + min(pause_ns, ELECTIONS * election_ns))
+                pause_ns = FAILOVER_ELECTIONS * election_ns
+            times.append(times[-1] + min(pause_ns, FAILOVER_ELECTIONS * election_ns))
         return times
 
 

@@ -22,6 +22,7 @@ from sunder.harness.config.variation import list_choices
 from sunder.harness.core.spec.declaration import list_refused_faults
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
+from sunder.harness.core.spec.test import FAILOVER_ELECTIONS
 from sunder.harness.judging.prefix_judge import can_judge_early
 from sunder.harness.reproduce.conditions import (
     LARGE_VALUES,
@@ -50,23 +51,25 @@ T = TypeVar("T")
 
 def guess_later_start(s: Shrinker) -> None:
     if s.oracle.world.pacing.records_timing:
-        _guess(s, excerpts.list_tails(s.test, _end_with_witness(s), s.anomaly, s.sweep))
+        part, is_hang = end_with_witness(s), s.oracle.is_impatient
+        _guess(s, excerpts.list_tails(s.test, part, s.anomaly, s.sweep, is_hang=is_hang))
 
 
 def cut_after_witness(s: Shrinker) -> None:
     """This hardly ever loses the failure in a world that repeats exactly. In others, guesses are a cheaper start."""
     if s.oracle.world.deterministic and s.source:
-        s.consider(_end_with_witness(s), "without the later events")
+        s.consider(end_with_witness(s), "without the later events")
 
 
-def _end_with_witness(s: Shrinker) -> Schedule:
+def end_with_witness(s: Shrinker) -> Schedule:
+    """Returns the best schedule without what comes after the proof of its failure."""
     if not (s.source and (end_ns := s.source.find_end_ns(s.failure))):
         return s.best
     cut, key, checker = edits.cut(s.best, end_ns), s.failure[2], find_checker(s.failure[0])
     if not s.oracle.world.pacing.records_timing:
         return cut
     if end_ns <= s.source.find_heal_ns():  # but only the final reads tell a lost write from a stale read
-        return replace(cut, fails_fast=can_judge_early(checker) and not s.oracle.wanted.is_loss)
+        return replace(cut, fails_fast=can_judge_early(checker, s.failure[1]) and not s.oracle.wanted.is_loss)
     # If the cluster does not recover, each examination and each final read takes long.
     cut = edits.remove_last_settle(cut)
     return replace(cut, keys=(key,)) if isinstance(key, str) and any(o.key == key for o in cut.ops) else cut
@@ -118,7 +121,7 @@ def end_sooner(s: Shrinker) -> None:
 
 
 def shorten_pauses(s: Shrinker) -> None:
-    s.consider(edits.shorten_pauses(s.best, excerpts.ELECTIONS * s.test.election_ns), "shorter pauses")
+    s.consider(edits.shorten_pauses(s.best, FAILOVER_ELECTIONS * s.test.election_ns), "shorter pauses")
 
 
 # Operations and faults

@@ -56,6 +56,8 @@ class Shrinker:
     needed_settings: frozenset[str] = frozenset()
     """The settings whose default has lost the failure. A smaller schedule may have done without them since."""
     interrupted: bool = False
+    trail: tuple[tuple[Settings, Schedule], ...] = ()
+    """Each schedule that has been the best one, with its settings."""
 
     @property
     def test(self) -> Test:
@@ -89,6 +91,7 @@ class Shrinker:
     def accept(self, found: Failing | None) -> bool:
         if found is not None:
             self.found, self.settings, self.best = found, found.settings, found.schedule
+            self.trail += ((self.settings, self.best),)
             self.source, self.failure = found.as_input() if found.has_witness else None, found.failure
         return found is not None
 

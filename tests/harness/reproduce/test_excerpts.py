@@ -6,7 +6,8 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
-from sunder.harness.reproduce.shrinking.excerpts import ELECTIONS, list_excerpts
+from sunder.harness.core.spec.test import FAILOVER_ELECTIONS
+from sunder.harness.reproduce.shrinking.excerpts import list_excerpts
 from sunder.history.op import Header
 from sunder.history.text import parse
 from sunder.nemeses.fault import Pause, Resume
@@ -54,6 +55,6 @@ def test_an_excerpt_moves_the_replaced_leader_and_its_reader_to_the_first_leader
     assert (pause.fault, resume.fault) == (Pause(("n1",)), Resume(("n1",)))
     assert put.thread < 3 and get.thread == 3  # the first three clients follow the leader
     assert put.thread != old.thread
-    assert put.time - pause.time == ELECTIONS * test.election_ns
+    assert put.time - pause.time == FAILOVER_ELECTIONS * test.election_ns
     assert put.order in get.after and get.order not in resume.after
     assert {each.faults[0].fault for each in others if each.faults} == {Pause((n,)) for n in test.nodes}

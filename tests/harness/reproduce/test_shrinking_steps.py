@@ -36,8 +36,9 @@ from sunder.harness.reproduce.regression import replay_in_test
 from sunder.harness.reproduce.shrinking import Shrunk, excerpts, passes
 from sunder.harness.reproduce.shrinking.guesses import Guesses
 from sunder.harness.reproduce.shrinking.oracle import GONE
+from sunder.history.history import History
 from sunder.history.journal import MemoryJournal
-from sunder.history.op import Header
+from sunder.history.op import Header, Op
 from sunder.history.text import parse
 from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle
 from sunder.nemeses.pins import Pins
@@ -605,3 +606,43 @@ def test_an_emitted_test_is_skipped_without_its_world(monkeypatch: pytest.Monkey
     monkeypatch.setenv("SUNDER_NO_DOCKER", "1")
     with pytest.raises(SkipTest, match="SUNDER_NO_DOCKER=1"):
         replay_in_test({}, world="docker")
+
+
+# Hangs
+
+
+def shrink_hang(monkeypatch: pytest.MonkeyPatch, *, is_also_slow: bool) -> tuple[Shrunk, list[Test]]:
+    """After put 4, a kill stops the cluster for good. Without it, a slow cluster needs 20 s. Also returns all runs."""
+    tests: list[Test] = []
+
+    def run(test: Test, **_: Any) -> Result:
+        tests.append(test)
+        candidate = test.schedule
+        assert candidate is not None
+        kills = [each.time for each in candidate.faults if each.fault == KILL]
+        is_stuck = has_puts(4)(candidate) or (is_also_slow and test.recovery_time_seconds < 20)
+        has_waited = any(candidate.length_ns > ns + test.recovery_ns for ns in kills)
+        return outcome(candidate, WANTED if is_stuck and has_waited else None)
+
+    monkeypatch.setattr(execution, "run", run)
+    whole = msgspec.structs.replace(
+        schedule(), world="lockstep", faults=schedule().faults[:1], end=40 * SECOND
+    )
+    history = History(Header(), [Op("runner", "info", "end", time=40 * SECOND)])
+    source = msgspec.structs.replace(saved("lockstep", whole), journal=None, stretch=history)
+    return shrinking.shrink(source, {}, [FAILURE], 1e6, "lockstep")[1], tests
+
+
+def test_a_hang_shrinks_with_short_waits_and_its_result_has_the_full_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    shrunk, tests = shrink_hang(monkeypatch, is_also_slow=False)
+    assert [op.value for op in shrunk.schedule.ops] == [4] and shrunk.schedule.length_ns > 30 * SECOND
+    large = [test for test in tests if test.schedule and len(test.schedule.ops) > 1]
+    assert {test.recovery_time_seconds for test in large} == {5}
+
+
+def test_a_slow_recovery_is_not_taken_for_the_hang(monkeypatch: pytest.MonkeyPatch) -> None:
+    shrunk, tests = shrink_hang(monkeypatch, is_also_slow=True)
+    assert any(test.is_impatient and test.schedule and not test.schedule.ops for test in tests)
+    assert [op.value for op in shrunk.schedule.ops] == [4]
