@@ -101,6 +101,20 @@ def test_the_member_that_stays_different_is_named(answers: Answers, kind: str) -
     assert found.message.startswith("Members differ: n2 reported")
 
 
+def test_a_difference_that_a_round_has_proved_is_not_awaited_again() -> None:
+    world = VirtualWorld()
+    session = open_session(open_cluster(make_database(lambda node: "xyz" if node == "n2" else "abc"), world))
+    digests = Digests(session)
+
+    async def run() -> None:
+        assert await digests.after_round(1, is_loaded=False)
+        await digests.before_final_reads()
+
+    world.run(run())
+    assert run_checker("digests", read_journal(session.journal.bytes())).valid == "invalid"
+    assert world.now_ns() < 1.5 * session.test.recovery_ns
+
+
 def test_a_member_that_has_left_does_not_count() -> None:
     found = compare(except_n2((4, "old")), left=("n2",))
     assert (found.valid, found.not_judged) == ("valid", "the digest of n2: it had left the cluster")
