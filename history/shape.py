@@ -114,6 +114,7 @@ _OBSERVED = {
     "homes": _event(dict[str, list[str]], _Observing),
     "quorums": _event(dict[str, int], _Observing),
     "absent": _event(dict[str, str], _Observing),
+    "value-limit": _event(int, _Observing),
     "ranges": _event(dict[str, list[str]], _Observing),
 }
 """Maps each kind of observation to the type of its successful completion."""

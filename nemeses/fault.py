@@ -29,6 +29,7 @@ from sunder.nemeses.failpoint import (
     PowerLossAtFailpoint,
     StopAtFailpoint,
 )
+from sunder.nemeses.first_start import KillInFirstStart, PowerLossInFirstStart
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
@@ -88,6 +89,8 @@ Disruption = (
     | PowerLossAtFailpoint
     | StopAtFailpoint
     | ErrorAtFailpoint
+    | KillInFirstStart
+    | PowerLossInFirstStart
     | Custom
 )
 """All faults except heals. Each of them is healed later."""
@@ -116,7 +119,7 @@ ResetConnections is an exception: it breaks connections only once, and does not 
 STARTS = (Restart, MendDisk)
 """The heals that start dead processes, and wait until they serve clients."""
 
-INSTANT = (ResetConnections, KillClients, HoldAtFailpoint)
+INSTANT = (ResetConnections, KillClients, HoldAtFailpoint, KillInFirstStart, PowerLossInFirstStart)
 """The built-in faults that end by themselves."""
 
 Action = Disruption | Heal | Snapshot | Quiesce | Settle

@@ -39,6 +39,9 @@ LEFT_STARTING = "left_starting"
 LOOKAHEAD, LEADER_QUESTION = "lookahead", "leader-question"
 """What a history needs for an exact schedule: a field in the `meta` of each step, and a kind of observation."""
 
+VALUE_LIMIT = "value-limit"
+"""The kind of observation with the limit for large values."""
+
 Moment = Annotated[int, msgspec.Meta(ge=0)]
 
 
@@ -138,6 +141,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     fails_fast: bool = False
     """Whether a run in lockstep stops at `end` if it has failed by then, as with `--fail-fast`."""
     pins: Pins | None = None
+    value_bytes_max: Annotated[int, msgspec.Meta(ge=0, le=2**24)] | None = None
+    """The limit for large values in the original run. It decides which text stands for each number."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -207,7 +212,13 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             end=history.event(healed).time if healed != NEVER else history.last_ns if is_exact else 0,
             leader_questions=tuple(o.invoke.time for o in history.select_observations(LEADER_QUESTION)),
             fails_fast=is_exact and healed == NEVER,
+            value_bytes_max=read_value_limit(history),
         )
+
+
+def read_value_limit(history: History) -> int | None:
+    """Returns the last limit for large values that a history has recorded."""
+    return next((op.value for op in reversed(history.select_observations(VALUE_LIMIT))), None)
 
 
 class _Reached(msgspec.Struct):

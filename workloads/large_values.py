@@ -1,6 +1,6 @@
 """Large values: with `--large-values`, clients get some of their numbers as long text, such as `large.41.qhxw...`.
 
-The text depends only on the number and on the limit of the database. So a replay writes the same bytes, an answer can be
+The text depends only on the number and on the limit of the run. So a replay writes the same bytes, an answer can be
 checked without memory, and the history keeps only the number.
 """
 

@@ -13,6 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee
 from sunder.checkers.health import departures, logs, stops
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Cover, Excuses
+from sunder.checkers.health.steps import INJECTION, list_nodes, seen_after
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import is_partial, list_exits, read_observation, select_records
 from sunder.checkers.scope import Scope
@@ -52,6 +53,8 @@ from sunder.history.cluster_state import (
 )
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
+from sunder.nemeses.fault import FAULTS
+from sunder.nemeses.first_start import FIRST_START, FirstStartFault
 from sunder.nemeses.harm import Harm
 
 FATAL_SIGNALS = {
@@ -133,6 +136,7 @@ class Crashes(Checker):
             proofs += (
                 [] if judged.crashes else [judged.proof(down.get(node), (last.children or {}).get(node))]
             )
+        found = _explain_failed_start(history, found)
         late = [*stops.judge_stops(history, excuses)]
         hung = [each for each in late if isinstance(each, Anomaly)]
         doubts = {each.obligation: each for each in late if isinstance(each, Proof)}
@@ -313,6 +317,35 @@ class _Node:
             "; ".join([f"{self._node} {never}{caused}", *dict.fromkeys(self.excepted)]),
             Scope.of_run(self._history, self._caused + 1, "processes", [self._node]),
         )
+
+
+def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anomaly]:
+    """If the run never began after a crash in a first start, adds this to the crashes. If no node has exited, it is a hang."""
+    faults = timeline_of(history).faults
+    if history.phases or not faults or not issubclass(FAULTS.get(faults[-1].f, object), FirstStartFault):
+        return crashes
+    fault, found = faults[-1], [*crashes]
+    for probe in () if crashes else history.select_observations("absent"):
+        for node, why in read_observation(probe, dict[str, str]).items():
+            if why != EXITED:
+                what, context = why.rstrip("."), [(fault, "the last fault before it")]
+                found.append(
+                    anomaly(
+                        "no-start",
+                        None,
+                        f"No start: {what}",
+                        [(probe, what)],
+                        context=context,
+                        obligation=f"node:{node}",
+                        node=node,
+                        at_ns=probe.end_ns,
+                    )
+                )
+    advice = (
+        f". The last fault was on {', '.join(list_nodes(fault))}: {seen_after(fault).get(INJECTION)}. If a node then needs an "
+        f"operator by design, declare `tolerance: {{excluded_faults: {{{FIRST_START}: REASON}}}}`"
+    )
+    return [msgspec.structs.replace(each, message=each.message + advice) for each in found]
 
 
 def _find_replacement(history: History, node: str) -> Operation | None:

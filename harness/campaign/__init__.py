@@ -12,7 +12,7 @@ Jobs (planner.py, job.py)
 
 Known failures (remedies.py)
     A failure is known from its second run. While known failures take more than a tenth of the time, further jobs get the
-    mildest remedy that no failed job has had: a synced start, a kinder file system, a replaced node. Only then do they lose
+    mildest remedy that no failed job has had: a calm or synced start, a kinder file system, a replaced node. Only then do they lose
     the fault that the witness names, or else other settings and faults. If known failures take far more, jobs get all
     remedies at once, and end at a known failure. Jobs that the user has listed get none. A pull request gives known failures
     half of its time.

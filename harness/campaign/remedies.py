@@ -23,12 +23,13 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.machine.draws import Draws
 from sunder.nemeses.dense import SEPARATIONS
 
-MILD = UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
+MILD = CRASHED_START, UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
+    "a crashed start",
     "an unsynced start",
     "file systems harsher than ext4",
     "broken nodes",
 )
-"""The traits that a job can lose without losing a fault, the mildest first."""
+"""The traits that a job can lose without losing a family of faults, the mildest first."""
 
 SEPARATION = " or ".join(SEPARATIONS)
 """Most jobs have one of these families, and either often does the same harm."""
@@ -54,6 +55,7 @@ def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
         SEPARATION: any(each in SEPARATIONS for each in drawn.nemesis),
         "weather": bool(drawn.weather) and not asked.weather,
         "large values": bool(drawn.large_values) and not asked.large_values,
+        CRASHED_START: bool(drawn.crashed_start) and not asked.crashed_start,
         UNSYNCED_START: loses_power and drawn.synced_start is False and asked.synced_start is None,
         HARSH_FILE_SYSTEM: loses_power and drawn.file_system == Settings().file_system,
         BROKEN_NODES: drawn.replace_broken_nodes is None and can_replace_nodes(drawn),
@@ -66,6 +68,7 @@ def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
 def apply_mild_remedies(asked: Settings, drawn: Settings, suspects: Collection[str]) -> Settings:
     """Returns the settings without those of the mild traits that are suspects."""
     remedies = {
+        CRASHED_START: {"crashed_start": None},
         UNSYNCED_START: {"synced_start": None},
         HARSH_FILE_SYSTEM: {"file_system": "ext4"},
         BROKEN_NODES: {"replace_broken_nodes": True},

@@ -21,6 +21,15 @@ class NodeProblem(MachineProblem):
     """A problem with the machines that the nodes run on. The message says what to do."""
 
 
+class FailedStart(Exception):
+    """The cluster has not come up after a crash in the first start of a node. The checker `crashes` judges that."""
+
+    def __init__(self, absent: dict[str, str]) -> None:
+        super().__init__(absent)
+        self.absent = absent
+        """The nodes that are to blame, each with the reason."""
+
+
 class NoProgress(Exception):
     """Simulated nodes are so busy that their time hardly passes. The run ends, and proves nothing."""
 

@@ -36,6 +36,7 @@ from sunder.nemeses.fault import (
     is_instant,
     undo,
 )
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.series import rolling_restart
 from sunder.nemeses.target import LEADER, LINKS, group_of, is_late, key_of, nodes_in
@@ -319,6 +320,8 @@ def _faults(entry: Entry, targets: _Targets) -> list[TimedFault]:
     targets.check(nodes_in(fault))
     if problem := fault.problem():
         raise entry.wrong(f"{entry.fault}: {problem}")
+    if isinstance(fault, FirstStartFault) and (entry.at_ns or entry.held_ns is not None):
+        raise entry.wrong(f"{entry.fault} comes before the run: write `at: 0s`, and leave out `for`")
     return [TimedFault(0, fault)]
 
 
@@ -392,7 +395,7 @@ def _ends(planned: list[TimedFault]) -> dict[int, int]:
         if match is not None:
             ends[match] = i
             unhealed = [(j, heal) for j, heal in unhealed if j != match]
-        elif isinstance(event.fault, Disruption):
+        elif isinstance(event.fault, Disruption) and not isinstance(event.fault, FirstStartFault):
             heal = undo(event.fault)
             if isinstance(heal, REPLACED) and any(heal == other for _, other in unhealed):
                 if is_instant(event.fault):

@@ -151,7 +151,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = 0
     large_values: Annotated[
         bool | None,
-        Help("write some values as long text, up to the database's `value_bytes_max`", by_file=True),
+        Help("write some values as long text, up to a size that the database accepts", by_file=True),
     ] = None
 
     of_world: tuple[tuple[str, str | int | float | bool], ...] = ()
@@ -239,6 +239,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         bool | None,
         Help("real nodes: sync the disks once after the cluster has formed, as most runs do"),
     ] = None
+    crashed_start: Annotated[bool | None, Help("lockstep: crash a node in its very first start")] = None
     replace_broken_nodes: Annotated[
         bool | None,
         Help("real nodes: replace a node that does not start after a round, and go on", by_file=True),

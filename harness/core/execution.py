@@ -29,6 +29,7 @@ from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import Failure, Judged, judge
 from sunder.history.journal import read_journal, read_text
 from sunder.history.stream import has_operations
+from sunder.nemeses.schedule import read_value_limit
 
 if TYPE_CHECKING:
     from sunder.harness.judging.judge_process import JudgeProcess
@@ -64,6 +65,8 @@ def run(
     began = perf_counter()
     if progress is None and display.is_shown():
         progress = _watch_rounds()
+    if test.lacks_value_limit:
+        test = replace(test, tried_bytes_max=_try_large_values(test))
     with ExitStack() as stack:
         if folder is None and has_judge(test):  # the judge reads the history from a file
             folder = stack.enter_context(scratch.folder("run"))
@@ -82,6 +85,15 @@ def run(
         mistake.result = result
         raise mistake
     return result
+
+
+def _try_large_values(test: Test) -> int:
+    """Returns the limit that a cluster without faults shows, or 0 (participants/value_limit.py)."""
+    display.detail(lambda: "trying large values")
+    calm = replace(
+        test, faults=(), script=None, schedule=None, crashed_start=False, weather=False, reached=None
+    )
+    return read_value_limit(read_journal(_record_in_world(calm, None, None, None).journal)) or 0
 
 
 def _watch_rounds() -> Callable[[Progress], None]:

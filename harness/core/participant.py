@@ -49,11 +49,13 @@ class Participants(Participant):
     """All participants of a run. Each method calls them in order."""
 
     def __init__(self, session: Session, kinds: Iterable[type[Participant]]) -> None:
+        self.session = session
         self._all = [kind(session) for kind in kinds if kind.is_needed(session)]
 
     async def set_up(self) -> None:
         for each in self._all:
-            await each.set_up()
+            if not self.session.stopping.is_set():
+                await each.set_up()
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:

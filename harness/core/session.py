@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.common.errors import NodeProblem, UsageError, describe_error, identify_error
+from sunder.harness.common.errors import FailedStart, NodeProblem, UsageError, describe_error, identify_error
 from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import OwnClient, Worker
@@ -205,7 +205,11 @@ class Session:
         """Starts the nodes, and stops them at the end. Records their metrics, exits and alarms in between."""
         sampling: list[Any] = []
         try:
-            await self.world.start()
+            try:
+                await self.world.start()
+            except FailedStart as failure:
+                self.recorder.observe("absent", failure.absent)
+                self.stopping.set()
             self.cluster.controls.record(self.recorder)
             self.alarms.has_begun = True
             if self.test.world.pacing.polls_nodes:

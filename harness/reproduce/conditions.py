@@ -11,6 +11,7 @@ from sunder.harness.config.settings import Settings
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Action, Custom, Disruption, tag_of
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.schedule import Schedule
 
 _KILLS = ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", "stop")
@@ -19,6 +20,7 @@ MILDER = {
     "power-loss-at-failpoint": ("kill", "power-loss", "kill-at-failpoint"),
     "stop-at-failpoint": ("kill", "stop"),
     "error-at-failpoint": ("kill",),
+    "power-loss-in-first-start": ("kill-in-first-start",),
     **dict.fromkeys(_KILLS, ("kill",)),
 }
 """The faults that include others. For example, a bug that needs a kill also shows after a power loss."""
@@ -109,7 +111,7 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
     tuning = {name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())}
     if risks_first_files(settings, schedule):
         tuning[UNSYNCED_START] = "true"
-    if settings.large_values:
+    if settings.large_values and schedule.value_bytes_max != 0:
         tuning[LARGE_VALUES] = "true"
     return Conditions(
         faults=tuple(sorted(list_faults(schedule))),
@@ -121,7 +123,7 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
 
 def risks_first_files(settings: Settings, schedule: Schedule) -> bool:
     """Whether a power loss may destroy what the nodes wrote before the cluster had formed."""
-    loses_power = any(name.startswith("power-loss") for name in list_faults(schedule))
+    loses_power = not {"power-loss", "power-loss-at-failpoint"}.isdisjoint(list_faults(schedule))
     return loses_power and settings.synced_start is False
 
 
@@ -135,6 +137,6 @@ def name_fault(fault: Action) -> str:
     """Returns the kind of a fault: mostly its family, or the operation of maintenance. Returns "" for a heal."""
     if isinstance(fault, Custom) and fault.family == MAINTENANCE:
         return str(dict(fault.values).get("operation", MAINTENANCE))
-    if isinstance(fault, AtFailpoint) or tag_of(fault) in MILDER:
+    if isinstance(fault, AtFailpoint | FirstStartFault) or tag_of(fault) in MILDER:
         return tag_of(fault)
     return fault.family if isinstance(fault, Disruption) else ""

@@ -61,7 +61,7 @@ def _plan_run(settings: Settings, schedule: Schedule, kind: str) -> Settings:
     test = make_test(settings, schedule)
     if kind == NEEDED_FAULTS:
         needed = families_in(schedule.faults)
-        if "power-loss-at-failpoint" in list_faults(schedule):
+        if any(each.startswith("power-loss") for each in list_faults(schedule)):
             needed.add("power")
         settings = replace(settings, nemesis=tuple(sorted(needed)), options=make_settings(test).options)
     seconds = ELECTIONS * test.election_ns / 1e9

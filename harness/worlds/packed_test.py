@@ -26,6 +26,7 @@ class PackedTest(msgspec.Struct, frozen=True):
     schedule: bytes
     lean: bool
     is_impatient: bool
+    tried_bytes_max: int | None
 
     def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:
         """Loads the plugins and then `classes`, and builds the test. Raises UsageError with `remedy` if a class is missing."""
@@ -38,13 +39,13 @@ class PackedTest(msgspec.Struct, frozen=True):
             raise UsageError(f"{mistake}. {remedy}") from None
         schedule = load_schedule(self.schedule) if self.schedule else None
         test = make_test(self.settings, schedule, lean=self.lean)
-        return label(replace(test, is_impatient=self.is_impatient))
+        return label(replace(test, is_impatient=self.is_impatient, tried_bytes_max=self.tried_bytes_max))
 
 
 def pack(test: Test) -> PackedTest:
     """Leaves out the parts of a schedule that the controller does not read."""
     schedule = b"" if test.schedule is None else encode_schedule(strip_config(test.schedule))
-    return PackedTest(make_settings(test), schedule, test.lean, test.is_impatient)
+    return PackedTest(make_settings(test), schedule, test.lean, test.is_impatient, test.tried_bytes_max)
 
 
 def move_inside(test: Test, inside: type[World], **more: Any) -> Test:

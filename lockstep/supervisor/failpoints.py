@@ -26,6 +26,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Wait,
 )
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
+from sunder.machine.disk.requests import DiskRequest
 from sunder.machine.failpoints import functions
 from sunder.machine.failpoints.calls import (
     AFTER,
@@ -69,6 +70,8 @@ class Failpoints:
         self._reached_ns = self._hold_ns = self._held_ns = 0
         self._frozen: list[Process] = []
         self._fails_after: int | None = None
+        self._changes_before: int | None = None
+        self._changes = 0
         for process in list_program(node):
             self.notice_program(process)
 
@@ -77,7 +80,7 @@ class Failpoints:
             self._watch(["*"])
         elif request.do == "arm":
             self._is_armed, self._hold_ns, self._freezes = True, request.hold_ns, request.freeze
-            self._fails_after = request.fails_after
+            self._fails_after, self._changes_before = request.fails_after, request.changes_before
             self._watch(request.failpoints)
         elif request.do == "leave":
             self._leave()
@@ -127,6 +130,8 @@ class Failpoints:
         if self._fails_after is not None:
             if error := self._fail(self._name_operation(thread, arguments)):
                 return -error
+        elif self._changes_before is not None:
+            after = self._count_change(thread, arguments)
         else:
             before, after = name_call(thread.tid, thread.registers[NUMBER], arguments, read, self._directory)
         if self._reach(before):
@@ -155,6 +160,17 @@ class Failpoints:
         is_data = f"{path}/".startswith(f"{self._directory}/")
         return f"{BEFORE}{verb} {name_file(path, self._directory)}" if is_data else ""
 
+    def _count_change(self, thread: Thread, arguments: list[int]) -> str:
+        """Returns the failpoint after a call, if `changes_before` have passed."""
+        is_own = thread.process is thread.process.job.first
+        operation = self._name_operation(thread, arguments).removeprefix(BEFORE) if is_own else ""
+        if not operation or operation.startswith("open "):
+            return ""
+        if self._disk and not self._changes:
+            self._disk.answer(DiskRequest("sync"))
+        self._changes += 1
+        return AFTER + operation if self._changes > (self._changes_before or 0) else ""
+
     def _fail(self, failpoint: str) -> int:
         """Returns the errno for the operation at a failpoint, or 0."""
         if self._fails_after and failpoint and self._is_watched(failpoint):
@@ -171,7 +187,7 @@ class Failpoints:
 
     def notice_message(self, target: Node, silence_ns: int) -> None:
         """Passes the failpoints after a message. Its sender has gone on, so only a crash can use them: all threads stop."""
-        if self._reached or not (self._programs and self._freezes):
+        if self._reached or not (self._programs and self._freezes) or self._changes_before is not None:
             return
         is_unsynced = self._is_news(SEND_UNSYNCED) and self._disk and self._disk.tree.unsynced
         ends_silence = silence_ns > SILENCE_NS and target.name in self._peers

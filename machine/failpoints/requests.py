@@ -30,6 +30,9 @@ class FailpointRequest:
     """Whether all processes pause after the hold, so that sunder can kill them in this state."""
     fails_after: int | None = None
     """In place of a hold, the file operation at the failpoint fails, once so many have passed it. Lockstep only."""
+    changes_before: int | None = None
+    """Only changes of the data directory by the program's first process count, and so many pass first. The disk is synced
+    before the first one. Lockstep only."""
 
 
 @dataclass

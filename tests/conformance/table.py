@@ -31,6 +31,8 @@ OTHERS = (
     "power-loss-at-failpoint",
     "stop-at-failpoint",
     "error-at-failpoint",
+    "kill-in-first-start",
+    "power-loss-in-first-start",
 )
 """Faults that the simulated world does not inject itself. They have tests in tests/harness/."""
 

@@ -10,6 +10,7 @@ import msgspec
 
 from sunder.harness.config.fault_text import words
 from sunder.nemeses.fault import FAULTS, Disruption
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.target import LINKS
 
 EXAMPLES: dict[str, str] = {
@@ -42,6 +43,8 @@ def example(fault: str) -> str:
     """Returns an example of the fault, as an entry of a fault schedule."""
     needed = (word.name for word in words(fault).values() if word.default is msgspec.NODEFAULT)
     fields = EXAMPLES.get(fault) or ", ".join(f"{name}: {SAMPLES.get(name, 10)}" for name in needed)
+    if issubclass(FAULTS[fault], FirstStartFault):
+        return f"{{at: 0s, fault: {fault}, {fields}}}"
     lasts = issubclass(FAULTS[fault], Disruption)
     return (
         ", ".join(part for part in ("{at: 3s", f"fault: {fault}", fields, "for: 2s" if lasts else "") if part)

@@ -44,13 +44,14 @@ from sunder.harness.results import next_steps, output
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Interrupted, run_in_folder
 from sunder.harness.results.wording import count, join_items
+from sunder.nemeses.schedule import TimedFault
 
 FAULTS_MAX = 4
 
 GROUPS = {
     "What to test": "system options client plugin_names workload checkers waive fail_fast go_on_after vary preset planted_bug",
     "Faults": "nemesis rounds nemesis_interval faults dense weather failpoints file_system synced_start "
-    "replace_broken_nodes creeping_rot unrestricted",
+    "crashed_start replace_broken_nodes creeping_rot unrestricted",
     "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
     "Clients": "time recovery_time rate concurrency keys hold preload large_values",
     "Where it runs": "world nodes spares hosts compose roles containers leave_running",
@@ -359,7 +360,9 @@ def show_plan(settings: Settings) -> int:
     """Prints the faults that a run with these settings would inject."""
 
     assert settings.seed is not None
-    screen.lines(fault_schedule.format_faults(plan_faults(make_test(settings))).rstrip())
+    test = make_test(settings)
+    first = [] if test.script else [TimedFault(0, each) for each in test.first_crashes]
+    screen.lines(fault_schedule.format_faults([*first, *plan_faults(test)]).rstrip())
     screen.note(f"seed {settings.seed}; nothing was run")
     return exits.VALID
 

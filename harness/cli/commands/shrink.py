@@ -149,7 +149,7 @@ def conclude(
 def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) -> None:
     left = shrunk.schedule.events
     instead = dict(zip(map(id, left), shrunk.instead, strict=False))
-    bytes_max = make_test(settings).value_bytes_max
+    bytes_max = make_test(settings, shrunk.schedule).value_bytes_max
     for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
         screen.prose(
             f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}{_note_size(event, bytes_max)}"

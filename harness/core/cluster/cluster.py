@@ -207,12 +207,19 @@ class RunningCluster(Cluster):
         return connect(number=first + number, watcher=watcher)
 
     def connection_to(
-        self, choose: Callable[[Node | None], Node | None], workload: str = "", use: Use = "hooks"
+        self,
+        choose: Callable[[Node | None], Node | None],
+        workload: str = "",
+        use: Use = "hooks",
+        *,
+        value_bytes_max: int = 0,
     ) -> DriverConnection:
         """Returns a connection for sunder's own requests, which are not in the history."""
         connect = partial(self.world.transport, client=OPERATOR)
         client = self.world.host(self.client, use)
-        return DriverConnection(client, choose, connect, workload=workload, suffix=self.suffix)
+        return DriverConnection(
+            client, choose, connect, workload=workload, suffix=self.suffix, value_bytes_max=value_bytes_max
+        )
 
     @property
     def clients_use_every_node(self) -> bool:

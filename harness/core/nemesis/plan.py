@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.plan import continue_plan
 from sunder.nemeses.schedule import Schedule, TimedFault, split_round
 
@@ -19,7 +20,9 @@ class Plan:
         self, steps: Sequence[TimedFault], now_ns: Callable[[], int], replayed: Schedule | None = None
     ) -> None:
         """`now_ns` returns the time of the run. A `replayed` schedule replaces the steps."""
-        self.steps = sorted(replayed.faults, key=lambda e: (e.time, e.order)) if replayed else [*steps]
+        every = sorted(replayed.faults, key=lambda e: (e.time, e.order)) if replayed else steps
+        self.steps = [each for each in every if not isinstance(each.fault, FirstStartFault)]
+        """The world injects the crashes in a first start itself, before the run."""
         self.position = 0
         """The number of steps that have begun."""
         self._run_ns = now_ns

@@ -9,6 +9,7 @@ from sunder.harness.core.participants.members import MemberProof
 from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.participants.preload import Preload
 from sunder.harness.core.participants.restores import Restores
+from sunder.harness.core.participants.value_limit import ValueLimit
 from sunder.workloads.several import parts_of
 from sunder.workloads.workload import Workload
 
@@ -17,6 +18,7 @@ def list_participants(workload: Workload) -> list[type[Participant]]:
     """Returns these participants and those of the workload, in the order in which they act."""
     own = [kind for part in parts_of(workload) for kind in part.list_participants()]
     return [
+        ValueLimit,
         Preload,
         NewKeyProof,
         Digests,

@@ -185,9 +185,9 @@ class Tolerance(Part):
     """Whether the others must accept writes while any one of three or more nodes is away. Dense rounds test this."""
     no_failover_if: tuple[str, ...] = ()
     """The exceptions to `fails_over`: a node that sends but does not receive (`deaf`), or whose fsync hangs (`hung-disk`)."""
-    value_bytes_max: int = 0
-    """The size of the largest value that the database and its client accept as text. Some jobs of a campaign then write
-    values up to this size. By default, sunder writes only short values."""
+    value_bytes_max: int | None = None
+    """The size of the largest text that some jobs of a campaign write, or 0 for short values only. By default, a trial finds
+    out what the database and its client accept."""
 
 
 class Diagnostics(Part):

@@ -10,6 +10,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.machine.draws import Draws
 from sunder.nemeses.dense import DenseInjections
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
 from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, plan_parts, scheme
 from sunder.nemeses.schedule import TimedFault
@@ -84,7 +85,9 @@ def list_targets(test: Test) -> dict[str, str]:
 
 
 def families_in(planned: Iterable[TimedFault]) -> set[str]:
-    return {event.fault.family for event in planned if isinstance(event.fault, Disruption)}
+    """Returns the families that a run with these faults must have. Crashes in a first start need none."""
+    faults = (event.fault for event in planned if not isinstance(event.fault, FirstStartFault))
+    return {fault.family for fault in faults if isinstance(fault, Disruption)}
 
 
 def list_seeds(test: Test) -> Seeds:

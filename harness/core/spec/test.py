@@ -29,6 +29,7 @@ from sunder.machine.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.failpoint import PowerLossAtFailpoint
+from sunder.nemeses.first_start import FirstStartFault, PowerLossInFirstStart, choose_crashes
 from sunder.nemeses.process import Restart
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
@@ -109,6 +110,8 @@ class Test:
     kinder, and `posix` is harsher."""
     synced_start: bool = True
     """Whether the disks of real nodes are synced once after the cluster has formed."""
+    crashed_start: bool = False
+    """Whether a node crashes in its very first start, and is started again. Lockstep only."""
     replace_broken_nodes: bool = False
     """Whether a node that does not start after a round gets an empty disk, so that the run goes on. It cannot be valid then."""
 
@@ -122,7 +125,7 @@ class Test:
     preload_mb: int = 0
     """The amount of data to write before the first operation."""
     large_values: bool = False
-    """Whether clients write some values as long text, up to the database's `value_bytes_max`."""
+    """Whether clients write some values as long text, up to a size that the database has taken in a trial."""
     outage_max_seconds: float | None = None
     """The maximum time for which a fault may leave all clients without service."""
     convergence_max_seconds: float | None = None
@@ -155,6 +158,8 @@ class Test:
     """Whether all waits for service are short. Such a run may accuse a slow node, so it is only a hint for shrinking."""
     reached: frozenset[str] | None = None
     """The functions that earlier jobs of a campaign have reached. With them, the run records which others it reaches."""
+    tried_bytes_max: int | None = None
+    """The limit for large values that the trial has found."""
     name: str = ""
     """The name in the history. By default, it is made from the names of the database and the workload."""
     config: Mapping[str, Any] = field(default_factory=dict[str, Any])
@@ -228,17 +233,34 @@ class Test:
     @property
     def needed_families(self) -> tuple[str, ...]:
         """The families that the world and the database must support. A power loss at a failpoint also needs `power`."""
-        written = [*(self.schedule.faults if self.schedule else ())]
-        if self.script:
-            # A saved run may name nodes of a compose file that is not loaded yet. The script's own check reports wrong names.
-            with suppress(UsageError):
-                written += self.script.plan(self.all_nodes, Draws(self.seed))
-        families = [*self.possible_families]
-        if any(isinstance(each.fault, PowerLossAtFailpoint) for each in written):
+        written = [*(self.schedule.faults if self.schedule else ()), *self._plan_script()]
+        families = [*self.possible_families, *(each.family for each in self.first_crashes)]
+        if any(isinstance(each.fault, PowerLossAtFailpoint | PowerLossInFirstStart) for each in written):
             families.append("power")
         if any(isinstance(each.fault, Restart) and each.fault.new_address for each in written):
             families.append("new-address")
         return tuple(dict.fromkeys(families))
+
+    @property
+    def first_crashes(self) -> list[FirstStartFault]:
+        """The crashes that come before the run, in order."""
+        if self.schedule or self.script:
+            written = self.schedule.faults if self.schedule else self._plan_script()
+            return [each.fault for each in written if isinstance(each.fault, FirstStartFault)]
+        if not self.crashed_start:
+            return []
+        nodes = [
+            n for n in self.world.name_nodes(self.database) if n not in Tolerance.of(self.database).protected
+        ]
+        return (
+            choose_crashes(nodes, Draws(self.seed), may_lose_power="power" in self.families) if nodes else []
+        )
+
+    def _plan_script(self) -> list[TimedFault]:
+        # A saved run may name nodes of a compose file that is not loaded yet. The script's own check reports wrong names.
+        with suppress(UsageError):
+            return self.script.plan(self.all_nodes, Draws(self.seed)) if self.script else []
+        return []
 
     @property
     def checker_names(self) -> tuple[str, ...]:
@@ -307,7 +329,17 @@ class Test:
     @property
     def value_bytes_max(self) -> int:
         """The limit for large values, or 0 if this test has none."""
-        return Tolerance.of(self.database).value_bytes_max if self.large_values else 0
+        return self._find_value_limit() or 0
+
+    @property
+    def lacks_value_limit(self) -> bool:
+        """Whether a trial must first find the limit for large values."""
+        return self._find_value_limit() is None
+
+    def _find_value_limit(self) -> int | None:
+        recorded = self.schedule.value_bytes_max if self.schedule else None
+        known = recorded, Tolerance.of(self.database).value_bytes_max, self.tried_bytes_max
+        return next((each for each in known if each is not None), None) if self.large_values else 0
 
     @property
     def weather_ns(self) -> int:

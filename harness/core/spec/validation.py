@@ -21,6 +21,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.machine.disk.file_systems import RULES
 from sunder.nemeses.fault import FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
+from sunder.nemeses.first_start import FIRST_START
 from sunder.nemeses.harm import DISK_ERRORS
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS, large_values
@@ -58,9 +59,12 @@ def _of_workload(test: Test) -> Iterator[str]:
         yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(declaration.list_workloads(database))}"
     if test.hold_seconds and not isinstance(workload, PassThrough):
         yield f"--hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
-    if test.large_values and not test.value_bytes_max:
+    if test.large_values and Tolerance.of(database).value_bytes_max == 0:
+        yield f"{database.name} declares `value_bytes_max: 0`: leave out --large-values"
+    is_own = test.world.is_disposable and not test.world.finds_running_nodes(database)
+    if test.lacks_value_limit and (test.world.simulated or not (is_own and Deployment.of(database).isolated)):
         yield (
-            f"--large-values needs to know the largest text that {database.name} and its client accept: "
+            f"sunder tries large values only on processes that it can throw away, so it must know the limit of {database.name}: "
             "declare it, as in `tolerance: {value_bytes_max: 100000}`"
         )
     if test.large_values and not any(
@@ -79,7 +83,7 @@ def find_mistakes(test: Test) -> Iterator[str]:
         yield problem
     for kind, names, known in (
         ("workload", list_levels(database), WORKLOADS),
-        ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, tag_of(ErrorAtFailpoint))),
+        ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, tag_of(ErrorAtFailpoint), FIRST_START)),
         ("harm", Tolerance.of(database).needs_restart, DISK_ERRORS.words),
         ("state", Tolerance.of(database).no_failover_if, HALF_ALIVE),
         ("fault", Tolerance.of(database).survives, DAMAGES),
@@ -123,6 +127,10 @@ def _find_base_with_own_checks(kind: type) -> type | None:
 def _of_faults(test: Test) -> Iterator[str]:  # noqa: PLR0912  a flat list of independent rules
     database, world, families = test.database, test.world, set(test.families)
     refused = declaration.list_refused_faults(database)
+    if test.first_crashes and not world.sees_calls:
+        yield "only lockstep can crash a node in its first start: add --world lockstep"
+    for name in (name for name in (FIRST_START, "kill") if test.first_crashes and name in refused):
+        yield f"{database.name} cannot be tested with {name} ({refused[name]}): leave out the crash in its first start"
     if excluded := [f"{family} ({refused[family]})" for family in test.needed_families if family in refused]:
         yield f"{database.name} cannot be tested with {', '.join(excluded)}: leave it out of --nemesis"
     if "new-address" in test.needed_families and (problem := world.address_problem(database)):

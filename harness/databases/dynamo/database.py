@@ -210,6 +210,7 @@ class Dynamo(Database, Simulated):
     diagnostics = DynamoDiagnostics(inspector=DynamoInspector, metrics_path="/metrics", logs_only_bugs=True)
     tolerance = Tolerance(
         survives=DAMAGES,
+        value_bytes_max=0,  # the inspector must read numbers, so the option `value_bytes` pads them with spaces
         expected_exits=tuple(
             ExpectedExit(fault, log)
             for fault in ("fsync", "disk-full")

@@ -20,6 +20,7 @@ from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.spec.client import Client, Node
+from sunder.harness.core.spec.planning import FOREVER
 from sunder.harness.core.spec.running_world import (
     Output,
     Pool,
@@ -108,6 +109,7 @@ class NodesWorld:
         self._transports = WeakKeyDictionary[NodeTransport, None]()
         self._recorder = Recorder(None, self.now_ns)
         self._started_ns: int | None = None
+        self._start_limit: asyncio.Timeout | None = None
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that `run` uses. If it is None, `run` makes a new one. Set it if you call `start` before `run`."""
         self._stopping: asyncio.Future[None] | None = None
@@ -173,7 +175,7 @@ class NodesWorld:
             _require_names(programs, addresses)
         start_seconds = max(program.start_seconds for program in programs.values())
         try:
-            async with asyncio.timeout(start_seconds):
+            async with asyncio.timeout(start_seconds) as self._start_limit:
                 await concurrently(self._make_node(*each) for each in programs.items())
                 for name in self._all:  # they were added in the order in which their machines came up
                     self._nodes[name] = self._nodes.pop(name)
@@ -246,13 +248,16 @@ class NodesWorld:
     async def _start_node(self, node: RunningNode) -> None:
         if node.program.after:
             await self._ready[node.program.after].wait()
-        await node.launch()
+        await self._launch_first(node)
         await self._await_node(node)
         self._ready[node.name].set()
 
+    async def _launch_first(self, node: RunningNode) -> None:
+        await node.launch()
+
     async def _await_node(self, node: RunningNode) -> None:
         with explain_delay(node.name, lambda: node.obstacle):
-            is_ready = await node.answers(node.program.start_seconds)
+            is_ready = await node.answers(FOREVER)  # `start` has the time limit
         if not is_ready:
             await self._notice_early_exits()
             raise NotReady(f"{node.name} does not answer: {node.obstacle}; {await node.log_end()}")

@@ -29,6 +29,7 @@ from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.failpoint import FailpointFault
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.partition import Mode
 from sunder.nemeses.process import ProcessFault
 from sunder.nemeses.target import nodes_in
@@ -108,7 +109,7 @@ class FaultInjector:
             return await self._clocks.inject(fault, tuple(self._machines) if resets else nodes_in(fault))
         if isinstance(fault, faults.Damage):
             raise Unsupported("the simulator damages only random places: use the fault `rot`, or real nodes")
-        if isinstance(fault, FailpointFault):
+        if isinstance(fault, FailpointFault | FirstStartFault):
             raise Unsupported(NO_FAILPOINTS)
         if isinstance(fault, DiskFault):
             seen = await self._disks.inject(fault)

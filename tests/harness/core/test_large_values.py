@@ -73,6 +73,10 @@ class Declared(Undeclared):
     tolerance = sunder.Tolerance(value_bytes_max=LIMIT)
 
 
+class Short(Undeclared):
+    tolerance = sunder.Tolerance(value_bytes_max=0)
+
+
 def run(workload: str, damage: Callable[[str], Any] = str.encode, *, large_values: bool = True) -> History:
     Memory.written.clear()
     Memory.lists.clear()
@@ -120,11 +124,15 @@ def test_a_damaged_value_is_an_anomaly_in_few_words(workload: str, damage: Any, 
 
 
 def test_a_test_that_cannot_have_large_values_says_why() -> None:
+    class Shared(Undeclared):
+        deployment = sunder.Deployment(isolated=False)
+
     class Tiny(Undeclared):
         tolerance = sunder.Tolerance(value_bytes_max=10)
 
     assert problems_of(Declared(), large_values=True) == []
-    assert "declare it" in problems_of(Undeclared(), large_values=True)[0]
+    assert "declare it" in problems_of(Shared(), large_values=True)[0]
+    assert "leave out --large-values" in problems_of(Short(), large_values=True)[0]
     assert "no effect in the workload set" in problems_of(Declared(), "set", large_values=True)[0]
     assert "choose from 512 to" in problems_of(Tiny())[0]
 
@@ -135,10 +143,11 @@ def test_a_test_that_cannot_have_large_values_says_why() -> None:
         (Declared, {}, 1),
         (Declared, {"large_values": False}, 0),
         (Declared, {"workload": "set"}, 0),
-        (Undeclared, {}, 0),
+        (Undeclared, {}, 1),
+        (Short, {}, 0),
     ],
 )
-def test_one_job_in_eight_has_large_values_if_the_limit_is_declared(
+def test_one_job_in_eight_has_large_values_unless_they_are_turned_off(
     database: type[sunder.Database], chosen: dict[str, Any], count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(DATABASES, database.name, database)

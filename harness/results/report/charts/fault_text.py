@@ -70,6 +70,9 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case _ if isinstance(fault, FailpointFault) and fault.failpoint:
             said = cut(describe_injection(fault), TEXT_MAX)
             return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
+        case faults.KillInFirstStart() | faults.PowerLossInFirstStart():
+            said = f"{fault.effect} at file operation {fault.skip + 1} of its first start"
+            return dict.fromkeys(fault.nodes, said), f"{' '.join(fault.nodes)} {said}"
         case faults.Custom() | faults.EndCustom():
             values = ", ".join(f"{option} {value}" for option, value in getattr(fault, "values", ()))
             ends = "end of " if isinstance(fault, faults.EndCustom) else ""

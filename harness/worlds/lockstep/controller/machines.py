@@ -10,6 +10,7 @@ from itertools import count
 from pathlib import Path, PurePosixPath
 
 from sunder.harness.common.dates import to_epoch_ns
+from sunder.harness.common.errors import FailedStart, NodeProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.core.spec.test import Test
@@ -17,7 +18,7 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.lifecycle import adapt_program
 from sunder.harness.worlds.link_quality import link_states
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS_ADDRESS, RESOLVER, Blueprint
-from sunder.harness.worlds.lockstep.controller import supervisor
+from sunder.harness.worlds.lockstep.controller import first_start, supervisor
 from sunder.harness.worlds.lockstep.controller.mechanisms import (
     MECHANISMS,
     SimulatedDisks,
@@ -32,9 +33,10 @@ from sunder.harness.worlds.nodes.observer import PROBE, probe_process
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.running import NodesWorld
-from sunder.history.cluster_state import ClusterState
+from sunder.history.cluster_state import EXITED, ClusterState
 from sunder.lockstep import BEGIN_NS, CONTROLLER, CONTROLLER_ADDRESS, Machine, Mount
 from sunder.machine.disk.sabotage import SABOTAGE
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.schedule import Schedule
 
 POLL_S = 0.2
@@ -178,13 +180,43 @@ class SimulatedNodes(NodesWorld):
     """The running world. It differs from that of containers only in how it injects and observes faults, and is a `Tap`."""
 
     schedule: Schedule | None = None
+    first_crashes: Sequence[FirstStartFault] = ()
+    _last_crash: tuple[str, int] | None = None
+    """The node and the time of the last of these that was injected."""
 
     async def start(self) -> None:
-        await super().start()
+        try:
+            await super().start()
+        except NodeProblem as problem:
+            if self._last_crash is None:
+                raise
+            victim, self._started_ns = self._last_crash
+            await self._notice_early_exits()
+            dead = [name for name, node in self._nodes.items() if node.pid and await node.stays_dead()]
+            node = self._nodes[victim]
+            late = f"{victim} did not become ready: {node.obstacle}; {await node.log_end()}"
+            raise FailedStart(
+                dict.fromkeys(dead, EXITED) or {victim: late if node.obstacle else str(problem)}
+            ) from None
         if self.schedule and (self.schedule.skipped_ticks or self.schedule.roles):
             supervisor.skip_draws(self.schedule.skipped_ticks, self.schedule.roles)
         if self.schedule and self.schedule.pins:
             supervisor.pin(self.schedule.pins)
+
+    async def _launch_first(self, node: RunningNode) -> None:
+        await node.launch()
+        is_starting = True
+        for fault in (each for each in self.first_crashes if node.name in each.nodes):
+            evidence = None
+            failpoint = await first_start.await_moment(node, fault) if is_starting else ""
+            if failpoint:
+                evidence = await first_start.crash(fault, failpoint, self.inject)
+                self._last_crash = node.name, time.monotonic_ns()
+                await node.launch()
+                assert self._start_limit is not None
+                self._start_limit.reschedule(time.monotonic() + node.program.start_seconds)
+            is_starting = evidence is not None
+            first_start.record(self._recorder, fault, evidence)
 
     def listens(self, node: str) -> bool:
         ports, own = supervisor.list_ports(node), self._nodes[node].program.port

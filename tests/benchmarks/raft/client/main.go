@@ -57,7 +57,7 @@ func main() {
 		case "read":
 			value, err = call("GET", url+"kv/"+r.Key, nil)
 		case "write":
-			value, err = call("PUT", url+"kv/"+r.Key, r.Value)
+			value, err = call("PUT", url+"kv/"+r.Key, bytes.Trim(r.Value, `"`)) // a number, or a large value as text
 		case "leader":
 			value, err = call("GET", url+"leads", nil)
 			value = value == "true"

@@ -6,14 +6,18 @@ from pathlib import Path
 import pytest
 from commands import python
 
+from sunder.harness.judging.run_files import find_history
+from sunder.history.journal import read_journal
+from sunder.nemeses.schedule import read_value_limit
+
 RUN = (
     "run --client tiny_store.py --world lockstep --nodes 1 --concurrency 2 --keys 8 --rate 100 --seed 1 --time 1s "
     "--recovery-time 2s --faults faults.yaml"
 )
 
-CHANGES = {
+CHANGES = {  # it also dies of a value beyond its limit
     "if line.endswith(": "if len(line) < 2048 and line.endswith(",
-    "port = PORT": "port, tolerance = PORT, sunder.Tolerance(value_bytes_max=5000)",
+    "            if value:\n": "            if len(str(value)) > 20_000:\n                os._exit(4)\n            if value:\n",
 }
 
 
@@ -31,7 +35,25 @@ def test_only_large_values_find_the_bug_and_the_small_run_keeps_them(tmp_path: P
     (tmp_path / "tiny_store.py").write_text(code)
     (tmp_path / "faults.yaml").write_text("- {at: 0.7s, fault: kill, nodes: n1, for: 0.1s}")
     sunder(RUN, 0)
-    sunder(f"{RUN} --large-values", 1)
+    assert "Crash" not in sunder(f"{RUN} --large-values", 1)
     assert " bytes)" in sunder("shrink runs/latest --plugin tiny_store.py", 0)
+    assert json.loads((tmp_path / "runs/latest/schedule.json").read_text())["value_bytes_max"] == 16_384 // 3
     assert json.loads((tmp_path / "runs/latest/settings.json").read_text())["large_values"]
-    assert "It needs large_values=true" in sunder("explain runs/latest --plugin tiny_store.py --budget 0", 1)
+    assert "need large_values=true" in sunder("explain runs/latest --plugin tiny_store.py --budget 0", 1)
+
+
+@pytest.mark.parametrize(
+    ("sent", "limit"),
+    [
+        pytest.param("value[:5000] if isinstance(value, str) else value", 4_096 // 3, marks=pytest.mark.slow),
+        pytest.param("int(value)", 0, marks=pytest.mark.nightly),
+    ],
+    ids=["cuts text", "takes only numbers"],
+)
+def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, sent: str, limit: int) -> None:
+    code = Path(__file__).with_name("tiny_store.py").read_text()
+    (tmp_path / "tiny_store.py").write_text(code.replace("key, value)\n\n", f"key, {sent})\n\n"))
+    words = RUN.replace("--faults faults.yaml", "--nemesis none --large-values").replace("1s", "0.3s")
+    done = python("-m", "sunder", *words.split(), at=tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert read_value_limit(read_journal(find_history(tmp_path / "runs/latest"))) == limit

@@ -1,0 +1,122 @@
+"""Finds out how large a value the database and its client can take, unless the user has declared it.
+
+The trial has a cluster of its own, which is then thrown away (execution.py). So it does no harm if an oversized value kills a
+server, or blocks its log. Its operations are those of the workload, and no checker judges them.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from itertools import count
+from typing import Any, cast
+
+from sunder.harness.core.cluster.canaries import make_key, writers
+from sunder.harness.core.cluster.controls import OWN_READ_S, POLL_S, list_signals
+from sunder.harness.core.cluster.direct import DirectClient
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.session import Session
+from sunder.history.generator import SECOND, Ask
+from sunder.history.op import Op
+from sunder.nemeses.schedule import VALUE_LIMIT
+from sunder.workloads import large_values
+from sunder.workloads.canaries import FIRST
+from sunder.workloads.several import parts_of
+from sunder.workloads.workload import Workload
+
+SIZES = tuple(1 << power for power in range(11, 19))
+"""The sizes of the trial, from 2 KB to 256 KB. Larger values would make each run expensive."""
+
+MARGIN = 3
+"""A run stays this many times below the largest size that has passed, because a request may carry two values and a key."""
+
+
+class ValueLimit(Participant):
+    """Records the limit of a run with large values. In the trial, it records each limit that has passed, and ends the run."""
+
+    @classmethod
+    def is_needed(cls, session: Session) -> bool:
+        return session.test.large_values
+
+    async def set_up(self) -> None:
+        session, test = self.session, self.session.test
+        if not test.lacks_value_limit:
+            session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
+            return
+        session.stopping.set()
+        parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]
+        for size in SIZES:
+            for part in parts:
+                if not await _Trial(session, part, size).passes():
+                    return
+            session.recorder.observe(VALUE_LIMIT, size // MARGIN)
+
+
+class _Trial:
+    """Passes values of one size through the database."""
+
+    def __init__(self, session: Session, workload: Workload, size: int) -> None:
+        self._session, self._workload, self._size = session, workload, size
+        self._numbers = (n for n in count(FIRST + size) if len(str(large_values.pad(n, size))) == size)
+        """The numbers that are written with the full size."""
+
+    async def passes(self) -> bool:
+        """Whether each value was accepted in less than an election timeout, came back intact, and left all nodes running."""
+        cluster, world = self._session.cluster, self._session.world
+        node, first = writers(cluster)[0], cluster.formation.first
+        steps = [*self._list_steps()]
+        for write, read, number, is_repeatable in steps:
+            began_ns = world.now_ns()
+            done = await self._perform(node, write)
+            if done.type != "ok" or world.now_ns() - began_ns > cluster.test.election_ns:
+                return False
+            for reader in first.saw if first and first.saw and is_repeatable else [node]:
+                if not await self._returns(reader, read, number):
+                    return False
+        return bool(steps) and not await world.absent() and all(each.at_ns < 0 for each in world.list_exits())
+
+    def _list_steps(self) -> Iterator[tuple[Ask, Ask, int, bool]]:
+        """Yields a write, the read that must show its number, and whether every node must show it."""
+        cluster, name, number = self._session.cluster, self._workload.name, next(self._numbers)
+        for signal in list_signals(cluster):
+            if signal.workload == name and signal.write:
+                yield signal.write(number), signal.read, number, False
+                return
+        key = make_key(cluster)
+        for operations in self._workload.list_canary_operations(cluster.client)[:1]:
+            yield operations.write(key, number - FIRST), operations.read(key), number, True
+            if self._workload.watches:
+                later = next(self._numbers)
+                yield operations.write(key, later - FIRST), Ask("watch", key, 0), later, False
+            if "cas" in self._workload.methods:
+                later = next(self._numbers)
+                yield Ask("cas", key, [number, later]), operations.read(key), later, True
+
+    async def _returns(self, node: str, read: Ask, number: int) -> bool:
+        world = self._session.world
+        end_ns = world.now_ns() + OWN_READ_S * SECOND + self._session.test.election_ns
+        while not _contains((await self._perform(node, read)).value, number):
+            if world.now_ns() > end_ns:
+                return False
+            await world.sleep(int(POLL_S * SECOND))
+        return True
+
+    async def _perform(self, node: str, ask: Ask) -> Op:
+        cluster = self._session.cluster
+        connect = partial(
+            cluster.connection_to,
+            lambda _: cluster.node(node),
+            self._workload.name,
+            value_bytes_max=self._size,
+        )
+        with closing(DirectClient(connect)) as client:
+            return await client.perform(ask)
+
+
+def _contains(answer: Any, number: int) -> bool:
+    """
+    >>> _contains([[3, 41]], 41), _contains(["41, cut to 30 of its 2,048 bytes"], 41)
+    (True, False)
+    """
+    if isinstance(answer, list | tuple):
+        return any(_contains(each, number) for each in cast("list[Any]", answer))
+    return answer == number

@@ -1,0 +1,102 @@
+"""Crashes in a node's first start, as a user meets them."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from commands import python
+from msgspec.structs import replace
+
+import sunder
+from sunder.harness.campaign import remedies
+from sunder.harness.config.configuration import resolve
+from sunder.harness.config.registry import DATABASES
+from sunder.harness.config.variation import draw_settings
+
+RUN = "run --client tiny_store.py --world lockstep --nodes 1 --concurrency 2 --keys 2 --seed 1 --time 0.3s --recovery-time 1s"
+
+MARKS_FORMAT = """    values, lock = {}, threading.Lock()
+    if not os.path.exists(f"{data}/format"):
+        with open(f"{data}/format", "w") as new:
+            new.write("1")
+    if not os.path.getsize(f"{data}/format"):
+        GIVE_UP
+"""
+
+
+def run_sunder(place: Path, words: str, code: int) -> str:
+    done = python("-m", "sunder", *words.split(), at=place, COLUMNS="500")
+    assert done.returncode == code, done.stdout + done.stderr
+    return done.stdout
+
+
+def prepare(place: Path, give_up: str, *faults: str) -> str:
+    code = Path(__file__).with_name("tiny_store.py").read_text()
+    code = code.replace("    values, lock = {}, threading.Lock()\n", MARKS_FORMAT.replace("GIVE_UP", give_up))
+    code = code.replace("port = PORT", "port, timing = PORT, sunder.Timing(start_seconds=5)")
+    (place / "tiny_store.py").write_text(code)
+    (place / "faults.yaml").write_text(
+        "".join(f"- {{at: 0s, nodes: n1, fault: {each}}}\n" for each in faults)
+    )
+    return f"{RUN} --faults faults.yaml"
+
+
+@pytest.mark.slow
+def test_a_node_that_cannot_finish_its_own_set_up_is_a_failure(tmp_path: Path) -> None:
+    printed = run_sunder(tmp_path, prepare(tmp_path, "sys.exit('unknown format')", "kill-in-first-start"), 1)
+    assert "its log says: unknown format" in printed
+    assert "killed in its first start, after `create format`" in printed
+    assert "excluded_faults: {first-start: REASON}" in printed
+
+
+@pytest.mark.nightly
+def test_a_node_that_hangs_is_a_failure_and_shrinks_to_one_crash(tmp_path: Path) -> None:
+    crashes = "kill-in-first-start", "kill-in-first-start, skip: 50"
+    assert "No start: " in run_sunder(tmp_path, prepare(tmp_path, "threading.Event().wait()", *crashes), 1)
+    run_sunder(tmp_path, "shrink runs/latest --plugin tiny_store.py", 0)
+    [left] = json.loads((tmp_path / "runs/latest/schedule.json").read_text())["faults"]
+    assert left["fault"]["skip"] == 0
+    run_sunder(tmp_path, "replay runs/latest --plugin tiny_store.py", 0)
+
+
+@pytest.mark.nightly
+def test_the_set_up_of_a_script_is_neither_interrupted_nor_lost(tmp_path: Path) -> None:
+    words = prepare(tmp_path, "sys.exit(1)", *["power-loss-in-first-start"] * 3)
+    store = tmp_path / "tiny_store.py"
+    set_up = "[ -e {self.data}/format ] || echo 1 | dd status=none of={self.data}/format; exec"
+    store.write_text(store.read_text().replace("{self.before};", set_up))
+    run_sunder(tmp_path, words, 0)
+
+
+class Plain(sunder.Database):
+    port = 1
+
+    class Client(sunder.Client):
+        def open(self, node: sunder.Node) -> None: ...
+        def read(self, key: str) -> None: ...
+        def write(self, key: str, value: Any) -> None: ...
+
+    client = Client
+
+    def command(self, node: sunder.Node, nodes: Any) -> str:
+        return "true"
+
+
+class Excluding(Plain):
+    tolerance = sunder.Tolerance(excluded_faults={"first-start": "an operator must format it again"})
+
+
+@pytest.mark.parametrize(("database", "count"), [(Plain, 1), (Excluding, 0)])
+def test_one_job_in_four_has_a_crashed_start_unless_it_is_excluded_or_a_suspect(
+    database: type[sunder.Database], count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(DATABASES, database.name, database)
+    asked = resolve(
+        {"system": database.name, "world": "lockstep", "dense": True, "vary": "all", "nemesis": "kill"}
+    )
+    jobs = [draw_settings(replace(asked, seed=seed)) for seed in range(4)]
+    assert sum(bool(each.crashed_start) for each in jobs) == count
+    assert not any(
+        remedies.apply_mild_remedies(asked, each, [remedies.CRASHED_START]).crashed_start for each in jobs
+    )
