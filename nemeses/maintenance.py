@@ -10,14 +10,13 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.partition import Partition
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
-from sunder.nemeses.target import FOLLOWER, LEADER, group_of, list_victims
+from sunder.nemeses.target import FOLLOWER, LAST, LEADER, group_of, list_victims
 
 STOPPING = (Kill, PowerLoss, Stop, Pause)
 
-LEAD_NS_MIN, LEAD_NS_MAX = 1_000_000, 200_000_000
+LEAD_NS = (1_000_000, 200_000_000)
 """The limits for the time from an operation to the fault that is aimed at it."""
 
 FIRST_INJECTION = 1_000_000
@@ -33,15 +32,10 @@ def make_operation(name: str, node: str, *, awaited: bool = False, repeated: boo
     return Custom((node,), MAINTENANCE, values, instant=True)
 
 
-def choose_operations(operations: Mapping[str, str], draw: Draw, *, few: bool = False) -> dict[str, str]:
-    """Leaves out about a quarter of the operations, because one of them may hide the bugs of another. Keeps at least two.
-
-    With `few`, keeps two to four, so that many faults meet each of them.
-    """
+def choose_operations(operations: Mapping[str, str], draw: Draw) -> dict[str, str]:
+    """Leaves out about a quarter of the operations, because one of them may hide the bugs of another. Keeps at least two."""
     order = shuffle_items(tuple(operations), draw, "maintenance-kept")
     kept = {*order[:2], *(name for name in order if draw("maintenance-left-out", name) % 3)}
-    if few:
-        kept = {*order[: between(2, 4, draw, "maintenance-count")]}
     return {name: target for name, target in operations.items() if name in kept}
 
 
@@ -55,23 +49,21 @@ def add_maintenance(
 ) -> list[TimedFault]:
     """Returns a plan with maintenance in the background, and just before half of the faults that stop a process or a thread.
 
+    A wait for a write takes no time in the plan, so the background leaves it out. Each is followed by an operation instead.
+
     `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
     between two operations in the background is a quarter to twice `unit_ns`.
     """
     events = [*_in_background(planned, operations, nodes, window_ns, draw, unit_ns)]
     earlier_ns = window_ns[0]
     for event in planned:
-        if event.awaits_messages:  # its nodes are not known before its message
-            is_aimed = False
-        elif event.awaits_write_ns:  # a wait takes no time in the plan, so the background leaves it out
-            is_aimed = (
-                isinstance(event.fault, (*STOPPING, AtFailpoint, Partition))
-                and not draw("aimed", event.order) % 3
-            )
-        else:
-            is_aimed = isinstance(event.fault, (*STOPPING, AtFailpoint)) and draw("aimed", event.order) % 2
-        if is_aimed:
-            events += _aim(event, operations, earlier_ns, draw)
+        # The nodes of a step that awaits a message are not known before it.
+        stops = isinstance(event.fault, (*STOPPING, AtFailpoint)) and not event.awaits_messages
+        is_aimed = stops and draw("aimed", event.order) % 2 == 1
+        if is_aimed or event.awaits_write_ns:
+            operation, step = _precede(event, operations, earlier_ns, draw, is_aimed=is_aimed)
+            # The operation has waited for a write. If none came, the step must not wait as long again.
+            events += [operation, replace(step, awaits_write_ns=min(step.awaits_write_ns, unit_ns))]
         else:
             events.append(event)
         earlier_ns = event.time + 1
@@ -107,20 +99,21 @@ def _in_background(
         number += 1
 
 
-def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw) -> list[TimedFault]:
-    """Returns an operation on a node that the fault will hit, and the fault. It is injected during the operation, or right after it.
+def _precede(
+    event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw, *, is_aimed: bool
+) -> tuple[TimedFault, TimedFault]:
+    """Returns an operation, and the step. It is injected during the operation, or right after it.
 
-    A fault at a failpoint must first learn the failpoints of the operation, and then meet one of them. So the operation repeats.
+    If the step `is_aimed`, the operation runs on a node that it will hit. A fault at a failpoint must then first learn the
+    failpoints of the operation, and then meet one of them. So the operation repeats.
     """
     name = shuffle_items(tuple(operations), draw, "aimed-operation", event.order)[0]
-    node = (
-        operations[name]
-        or shuffle_items(tuple(list_victims(event.fault)), draw, "aimed-node", event.order)[0]
-    )
+    nodes = tuple(list_victims(event.fault)) if is_aimed else (LAST,)
+    node = operations[name] or shuffle_items(nodes, draw, "aimed-node", event.order)[0]
     if group := group_of(node):
         node = LEADER if "with" in group else FOLLOWER
-    lead_ns = log_uniform(LEAD_NS_MIN, LEAD_NS_MAX, draw, "aimed-lead", event.order)
-    repeated = isinstance(event.fault, AtFailpoint)
+    lead_ns = log_uniform(*LEAD_NS, draw, "aimed-lead", event.order)
+    repeated = is_aimed and isinstance(event.fault, AtFailpoint)
     awaited = not repeated and bool(draw("aimed-after", event.order) % 2)
     operation = TimedFault(
         min(max(earliest_ns, event.time - lead_ns), event.time - 1),
@@ -128,5 +121,4 @@ def _aim(event: TimedFault, operations: Mapping[str, str], earliest_ns: int, dra
         event.order + SERIES_MAX // 2,  # it belongs to the same injection
         awaits_write_ns=event.awaits_write_ns,
     )
-    fault = replace(event.fault, during=name) if isinstance(event.fault, AtFailpoint) else event.fault
-    return [operation, replace(event, fault=fault)]
+    return operation, replace(event, fault=replace(event.fault, during=name)) if repeated else event

@@ -7,7 +7,8 @@ from sunder.nemeses.fault import Action
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop, some
 from sunder.nemeses.schedule import TimedFault
 
-CRASHES_MIN, CRASHES_MAX = 2, 4
+LOOP = (2, 4)
+"""The limits for the number of crashes in a loop."""
 
 STAGES_NODES_MIN = 3
 
@@ -106,6 +107,6 @@ def random_series(
     if family == "stop" and draw("stop-rolling", number) % 3 == 0:
         return rolling_restart(shuffle_items(nodes, draw, "stop-order", number), hold_ns // 4, hold_ns // 8)
     if family == "kill" and draw("kill-loop", number) % 4 == 0:
-        times = between(CRASHES_MIN, CRASHES_MAX, draw, "kill-times", number)
+        times = between(*LOOP, draw, "kill-times", number)
         return crash_loop(some(nodes, draw, "kill", number, all_too=True), times, hold_ns // 6, hold_ns // 3)
     return []

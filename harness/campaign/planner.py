@@ -20,12 +20,11 @@ from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common.options import Phrase
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
-from sunder.harness.config.settings import ALL, Settings
-from sunder.harness.config.variation import draw_settings, list_families
+from sunder.harness.config.settings import Settings
+from sunder.harness.config.variation import draw_settings
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.reproduce.determinism import SAME
 from sunder.machine.draws import Draws
-from sunder.nemeses.dense import SHARES
 
 SEEDS_APART = 1_000_000
 """The distance between the first seeds of two configurations, if only the budget ends their jobs."""
@@ -38,9 +37,6 @@ ERRORS_MAX = 3
 
 If they come from several that differ only in their workloads and faults, all of that kind end.
 """
-
-FAMILIES_ADDED, TRIES_MAX = 2, 20
-"""A job gets so many families that have had no effect in fewer than so many jobs, or else the one that is furthest behind."""
 
 FAILPOINTS_MAX = 12
 """A job prefers this many of the failpoints that all campaigns have hit least."""
@@ -183,7 +179,7 @@ class Planner:
         for seed in seeds:
             drawn = seeded = replace(asked, seed=seed)
             with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
-                drawn = draw_settings(self._add_lagging_families(seeded, suspects))
+                drawn = draw_settings(seeded, self._count_uses(asked, suspects))
                 if (families := remedies.drop_families(drawn, suspects)) != drawn.nemesis:
                     drawn = draw_settings(replace(seeded, nemesis=families))
                 drawn = remedies.apply_mild_remedies(asked, self._prefer_new_failpoints(drawn), suspects)
@@ -208,23 +204,15 @@ class Planner:
             reached=frozenset(self._reached[drawn.system]) if world.records_functions else None,
         )
 
-    def _add_lagging_families(self, s: Settings, suspects: Collection[str]) -> Settings:
-        """Adds the families with the fewest proved effects for their shares. The simulator has enough jobs without that.
+    def _count_uses(self, s: Settings, suspects: Collection[str]) -> Counter[str]:
+        """Counts the proved effects of each family. The simulator has enough jobs to leave the families to the seed.
 
-        Each job that has tried a family counts as an effect too, so that a useless one cannot spoil all jobs.
+        Each job that has tried a family counts too, so that a useless one cannot spoil all jobs. Suspects come last.
         """
-        is_free = s.vary and ALL in s.nemesis and not find_world(s.world).simulated
-        if not is_free:
-            return s
-        hits, draw = self._hits[FAULT], Draws(s.seed or 0, "missing")
-        # A family that needs several nodes must not rule out the jobs with a single one (etcd #14370).
-        possible = list_families(replace(s, nodes=draw_settings(s).nodes))
-        known = [each for each in possible if each in hits and each not in (*s.nemesis, *suspects)]
-        known.sort(key=lambda each: ((1 + hits[each] + self._tries[each]) / SHARES.get(each, 1), draw(each)))
-        missing = [each for each in known if not hits[each] and self._tries[each] < TRIES_MAX][
-            :FAMILIES_ADDED
-        ]
-        return replace(s, nemesis=(*(missing or known[:1]), *s.nemesis))
+        if not s.vary or find_world(s.world).simulated:
+            return Counter()
+        uses = self._hits[FAULT] + self._tries
+        return uses + Counter(dict.fromkeys(suspects, 1 + uses.total()))
 
     def _prefer_new_failpoints(self, s: Settings) -> Settings:
         if FAILPOINT not in s.nemesis or s.failpoints or not self.plan.shares:

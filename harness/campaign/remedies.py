@@ -21,7 +21,7 @@ from sunder.harness.config.variation import can_replace_nodes
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.confidence import Rate
 from sunder.machine.draws import Draws
-from sunder.nemeses.dense import SEPARATIONS
+from sunder.nemeses.rotation import SEPARATIONS
 
 MILD = CRASHED_START, UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
     "a crashed start",
@@ -109,9 +109,7 @@ def find_suspects(jobs: Sequence[Outcome], factor: float = 1) -> list[str]:
     suspects = list[str]()
     for symptom, own in failed.items():
         if own[0].verdict is Valid.HARNESS_ERROR:
-            # A family that is avoided cannot clear itself, so one error is too little for that.
-            spared = {SEPARATION, *own[0].settings.nemesis} if len(own) == 1 else set[str]()
-            suspects += (each for each in find_settings_behind(own, jobs) if each not in spared)
+            suspects += _avoid_error(own, jobs)
         elif len(own) > 1:
             suspects += _choose_remedy(failures[symptom], own, jobs, share)
     return [*dict.fromkeys(suspects)]
@@ -122,6 +120,20 @@ def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> 
     harmless = {trait for job in jobs if job.verdict in (Valid.VALID, Valid.INVALID) for trait in job.traits}
     shared = set(errors[0].traits).intersection(*(each.traits for each in errors))
     return [] if errors[0].is_transient else sorted(shared - harmless - {*MILD})
+
+
+def _avoid_error(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str]:
+    """Returns the suspects of an error. A family that is avoided cannot clear itself, and all jobs share some families.
+
+    So one error is too little to suspect a family. After more, and once a job has done without them, each job tries one again.
+    """
+    shared = [each for each in find_settings_behind(errors, jobs) if each != SEPARATION]
+    families = [each for each in shared if each in errors[0].settings.nemesis]
+    if len(errors) == 1:
+        return [each for each in shared if each not in families]
+    if len(families) > 1 and jobs[-1] is not errors[-1]:
+        shared.remove(families[len(jobs) % len(families)])
+    return shared
 
 
 def _choose_remedy(

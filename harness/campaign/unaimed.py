@@ -23,13 +23,13 @@ from sunder.workloads import WORKLOADS
 
 BUDGET = "1h"
 
-DENSE_ELECTIONS, REAL_ELECTIONS = 80, 40
-"""The length of a run in simulated and in real time, in election timeouts. A longer run spends less on its start, and a
-shorter one lets the campaign try more settings."""
+ELECTIONS = 40
+"""The length of a job, in election timeouts. A longer one spends less on its start, and a shorter one lets the campaign try
+more settings."""
 
 SHORT_BUDGET_ATTEMPTS = 60
-"""If the budget has room for fewer short runs, jobs in simulated time are half as long, so that several fit. Workloads
-with small shares get down to half of that, because their first jobs alone would use up the budget."""
+"""If the budget has room for this many short runs, jobs in simulated time are twice as long. Otherwise, those of workloads
+with small shares are down to half as long, because their first jobs alone would use up the budget."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
@@ -175,10 +175,10 @@ def _plan_seconds(settings: Settings, budget_seconds: float = math.inf, weight: 
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9
     if not test.world.deterministic:
-        return REAL_ELECTIONS * election_seconds
-    seconds = DENSE_ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds
+        return ELECTIONS * election_seconds
+    seconds = ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds
     is_short = budget_seconds < SHORT_BUDGET_ATTEMPTS * test.world.attempt_seconds
-    return seconds / 2 * max(weight, 0.5) if is_short else seconds
+    return seconds * max(weight, 0.5) if is_short else 2 * seconds
 
 
 def _is_heavy(settings: Settings) -> bool:

@@ -1,11 +1,10 @@
 """The plans of dense rounds have the rare events that a database and its world allow, and no others."""
 
-from collections import Counter
 from itertools import product
 from typing import Any
 
 from sunder.machine.draws import Draws
-from sunder.nemeses.dense import DenseInjections, plan_last_crash
+from sunder.nemeses.dense import CORE, DenseInjections, plan_last_crash
 from sunder.nemeses.disk import HANGS, SlowFsync
 from sunder.nemeses.failpoint import (
     STOP_HOLD_NS_MIN,
@@ -18,7 +17,7 @@ from sunder.nemeses.failpoint import (
 from sunder.nemeses.fault import Disruption, Kill, Partition, Settle, tag_of
 from sunder.nemeses.plan import Scope, plan_parts
 from sunder.nemeses.rotation import Rotation
-from sunder.nemeses.schedule import TimedFault, split_round
+from sunder.nemeses.schedule import SERIES_MAX, TimedFault, split_round
 from sunder.nemeses.target import RECEIVER, nodes_in
 
 SECOND = 10**9
@@ -70,9 +69,22 @@ def test_a_leader_is_half_alive_only_in_the_declared_ways() -> None:
         assert [each for each in (deaf, hung) if each in tested] == expected
 
 
-def test_the_families_that_rotations_do_not_use_catch_up() -> None:
-    counts = Counter(each.fault.family for each in plan() if isinstance(each.fault, Disruption))
-    assert counts["disk-full"] > 0.4 * counts["kill"]  # its share is half of that
+def list_rounds(steps: list[TimedFault]) -> list[tuple[bool, set[str]]]:
+    """Says for each round whether it is a rotation, and which families it has."""
+    found = []
+    while steps:
+        own, _ = split_round(steps)
+        is_rotation = len({each.order // SERIES_MAX for each in own}) == 1 and len(own) > 12
+        found.append((is_rotation, {each.fault.family for each in own if isinstance(each.fault, Disruption)}))
+        steps = steps[len(own) + 1 :]
+    return found
+
+
+def test_the_other_families_come_first_then_a_rotation_and_then_what_it_has_left_out() -> None:
+    first, second, third, *later = list_rounds(plan("pause", "power"))
+    assert first == (False, {"slow-disk", "disk-full"}) and second[0]
+    assert second[1] | third[1] >= {*CORE}
+    assert 0.65 < sum(is_rotation for is_rotation, _ in later) / len(later) < 0.85
 
 
 def test_a_rotation_stops_its_pivot_amid_writes_and_kills_it_at_a_message() -> None:
@@ -131,38 +143,27 @@ def test_faults_at_failpoints_take_each_of_their_forms_outside_rotations() -> No
     def select(kind: type) -> list[Any]:
         return [each for each in faults if isinstance(each, kind)]
 
-    for halves in (
-        [each.lasting for each in select(HoldAtFailpoint)],
-        [each.kills for each in select(ErrorAtFailpoint)],
-        [each.hold_ns >= SECOND // 4 for each in select(KillAtFailpoint)],
-    ):
-        assert 0.3 < sum(halves) / len(halves) < 0.7
+    errors = select(ErrorAtFailpoint)
+    assert 0.3 < sum(each.kills for each in errors) / len(errors) < 0.7
+    assert select(HoldAtFailpoint) and select(KillAtFailpoint)
     assert min(each.hold_ns for each in select(StopAtFailpoint)) > STOP_HOLD_NS_MIN
 
 
-def test_each_half_alive_state_gets_its_round_at_once_and_later_only_now_and_then() -> None:
-    steps = plan(half_alive_states=("deaf", "hung-disk"))
-    tested = [
-        each
-        for each in list_failover_tests(steps)
-        if each.family == "slow-disk" or getattr(each, "shape", "") == "one-way"
-    ]
-    rounds = sum(isinstance(each.fault, Settle) for each in steps)
-    assert [each.family for each in tested[:3]] == ["slow-disk", "partition", "slow-disk"]
-    assert len(tested) < rounds / 4
+def test_the_disk_of_the_leader_hangs_in_the_very_first_round() -> None:
+    assert plan(half_alive_states=("hung-disk",))[0].fault == SlowFsync(("leader",), HANGS)
 
 
 def test_a_rotation_prefers_living_nodes_and_then_crashes_that_need_no_wait() -> None:
-    def list_first(*families: str) -> Counter[str]:
-        rotations = (
-            Rotation(Scope(nodes=NODES), families, False, Draws(n), SECOND, SECOND) for n in range(60)
+    def list_away(*families: str, turn: int) -> set[str]:
+        plans = (
+            Rotation(Scope(nodes=NODES), families, False, Draws(n), SECOND, SECOND).plan(0) for n in range(60)
         )
-        return Counter(each.plan(0)[0].fault.family for each in rotations)
+        return {each[turn].fault.family for each in plans}
 
-    mixed = list_first("pause", "kill", "power")
-    assert mixed.keys() == {"pause", "kill"} and mixed["pause"] > 4 * mixed["kill"]
-    assert list_first("kill", "power", "stop").keys() == {"kill"}
-    assert list_first("power", "stop").keys() == {"power", "stop"}
+    assert list_away("pause", "kill", "power", turn=0) == {"pause", "kill"}
+    assert list_away("pause", "kill", "power", turn=-1) == {"pause"}
+    assert list_away("kill", "power", "stop", turn=0) == {"kill"}
+    assert list_away("power", "stop", turn=0) == {"power", "stop"}
 
 
 def test_half_of_the_counted_turns_kill_the_receiver_if_the_run_has_kills() -> None:

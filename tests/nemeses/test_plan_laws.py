@@ -9,7 +9,7 @@ import pytest
 from sunder.machine.draws import Draws
 from sunder.nemeses import fault as f
 from sunder.nemeses.base import Family
-from sunder.nemeses.dense import DenseInjections, pair_families, plan_last_crash
+from sunder.nemeses.dense import DenseInjections, plan_last_crash
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
 from sunder.nemeses.plan import Injections, Scope, continue_plan, divide_into_rounds, parts, plan_parts
@@ -233,60 +233,24 @@ def test_a_dense_step_waits_for_a_write_only_while_a_majority_is_up(size: int) -
 
 
 @pytest.mark.parametrize("leader", [False, True])
-def test_a_relay_crashes_the_nodes_that_have_acknowledged_what_another_has_missed(leader: bool) -> None:
-    injections = list_injections(
-        plan(["power", "pause"], Scope(nodes=THREE, leader=leader), dense=True, seconds=1_500)
-    )
-    relays = [[s.fault for s in each] for each in injections if len(each) == 4 and each[1].awaits_write_ns]
-    relays = [each for each in relays if isinstance(each[1], f.PowerLoss)]
-    assert {(*sorted(a.nodes + b.nodes),) for a, b, *_ in relays} == (
-        {THREE, (FOLLOWER, LEADER)} if leader else {THREE}
-    )
-    assert {(type(a), heal == f.undo(a)) for a, _, heal, _ in relays} == {
-        *product((f.Pause, f.PowerLoss), (False, True))
-    }
-    assert {each[0].fault.nodes[0] for each in injections if len(each) == 2} == {
-        *THREE,
-        VICTIM,
-        LEADER if leader else LAST,
+def test_a_mixed_round_aims_at_the_leader_at_the_last_victim_or_at_any_node(leader: bool) -> None:
+    injections = list_injections(plan(["throttle"], Scope(nodes=THREE, leader=leader), dense=True))
+    hit = {each[0].fault.nodes for each in injections if len(each[0].fault.nodes) == 1}
+    assert hit == {(each,) for each in (*THREE, VICTIM, LEADER if leader else LAST)}
+
+
+def test_a_rollback_waits_until_there_is_a_write_to_undo() -> None:
+    injections = list_injections(plan(["rollback"], Scope(nodes=FIVE), dense=True))
+    assert {(type(each[1].fault), each[1].awaits_write_ns) for each in injections} == {
+        (f.Rollback, 6 * SECOND)
     }
 
 
-@pytest.mark.parametrize("size", [4, 5])
-def test_a_cornered_minority_gets_writes_before_it_is_wiped(size: int) -> None:
-    injections = list_injections(
-        plan(["wipe", "partition", "rollback"], Scope(nodes=FIVE[:size]), dense=True)
-    )
-    corners = [each for each in injections if isinstance(each[1].fault, f.Wipe)]
-    for cut, wipe, *heals in corners:
-        assert (
-            sorted(list_victims(cut.fault)) == [*wipe.fault.nodes]
-            and len(wipe.fault.nodes) == (size - 1) // 2
-        )
-        assert [type(each.fault) for each in heals] == [f.HealPartition, f.Restart]
-    assert any(each[1].awaits_write_ns for each in corners)
-    assert {each[1].awaits_write_ns for each in injections if isinstance(each[0].fault, f.Snapshot)} == {
-        6 * SECOND
-    }
-
-
-def test_a_lasting_hold_spans_faults_on_its_node_but_no_failpoint_and_no_end_of_a_round() -> None:
-    until_ns, spanned = 0, set[object]()
-    for steps, end in list_rounds(
-        plan(["failpoint", "throttle"], Scope(nodes=THREE), dense=True, seconds=1_500)
-    ):
-        for each in steps:
-            if each.time < until_ns:
-                spanned.add((type(each.fault), *each.fault.nodes))
-            if isinstance(each.fault, AtFailpoint):
-                assert (each.fault.wait_ns, each.fault.during) == (
-                    2 * SECOND,
-                    "" if each is steps[0] else "faults",
-                )
-            if isinstance(each.fault, f.HoldAtFailpoint) and each.fault.lasting:
-                until_ns = each.time + each.fault.hold_ns
-        assert end.time > until_ns
-    assert spanned == {(f.Throttle, VICTIM), (f.Resume, VICTIM)}
+def test_a_database_without_a_leader_gets_mostly_mixed_rounds_that_begin_with_a_partition() -> None:
+    _, *rounds = list_rounds(plan(["kill", "partition"], Scope(nodes=FIVE), dense=True))
+    mixed = [steps for steps, _ in rounds if len(list_injections(steps)) > 1]
+    assert len(mixed) / len(rounds) == pytest.approx(3 / 4, abs=0.1)
+    assert {steps[0].fault.family for steps in mixed} == {"partition"}
 
 
 def test_the_last_crash_follows_the_plan_in_half_of_the_runs() -> None:
@@ -305,11 +269,6 @@ def test_the_last_crash_follows_the_plan_in_half_of_the_runs() -> None:
         == plan_last_crash(["fsync", "kill"], (), last, Draws(1), 1)
         == []
     )
-    assert pair_families(["stop", "failpoint", "power", "kill", "pause", "partition"]) == [
-        "pause",
-        "power",
-        "failpoint",
-    ]
 
 
 def rotate(scope: Scope, *families: str, failpoints: bool = False, failover_ns: int = 0) -> list[list[Any]]:
@@ -333,7 +292,7 @@ def test_a_rotation_takes_each_node_away_in_turn_and_as_many_as_a_majority_allow
         assert len(steps) == 2 * len(away) and steps[-1].awaits_write_ns
         assert all(a.time < b.time for a, b in pairwise(steps))
         turns.add(len(later))
-    assert turns == {*range(4, 13)}
+    assert turns == {*range(6, 15)}
 
 
 def test_a_turn_of_a_rotation_waits_for_a_write_or_else_for_a_moment_of_the_failover() -> None:
@@ -347,9 +306,8 @@ def test_a_turn_of_a_rotation_waits_for_a_write_or_else_for_a_moment_of_the_fail
                 ("writes", 300 * MS) if step.awaits_write_ns else ("failover", 2 * SECOND)
             )
             assert fault.during == "writes" or fault.nodes == (FOLLOWER,)
-            is_hold = isinstance(fault, f.HoldAtFailpoint)
-            assert list_victims(later.fault) == [VICTIM if is_hold else "minority with leader"]
-            assert later.time - step.time == (MS // 10 if is_hold else 20 * MS)
+            assert list_victims(later.fault) == ["minority with leader"]
+            assert later.time - step.time == 20 * MS
         assert (
             not (
                 isinstance(fault, f.Partition)
@@ -361,7 +319,6 @@ def test_a_turn_of_a_rotation_waits_for_a_write_or_else_for_a_moment_of_the_fail
     crashes = product((f.KillAtFailpoint, f.PowerLossAtFailpoint), ("writes", "failover"))
     assert kinds == {
         *crashes,
-        (f.HoldAtFailpoint, "failover"),
         (f.StopAtFailpoint, "writes"),
         (f.ErrorAtFailpoint, "writes"),
     }
@@ -371,11 +328,9 @@ def test_a_turn_of_a_rotation_waits_for_a_write_or_else_for_a_moment_of_the_fail
 # Maintenance
 
 
-def test_a_run_keeps_at_least_two_operations_and_a_dense_one_at_most_four() -> None:
-    for few, sizes in ((False, {2, 3, 4, 5}), (True, {2, 3, 4})):
-        assert {
-            len(choose_operations(dict.fromkeys(FIVE, ""), Draws(seed), few=few)) for seed in range(200)
-        } == sizes
+def test_a_run_keeps_at_least_two_operations() -> None:
+    sizes = {len(choose_operations(dict.fromkeys(FIVE, ""), Draws(seed))) for seed in range(200)}
+    assert sizes == {2, 3, 4, 5}
 
 
 def test_operations_take_turns_on_running_nodes_while_a_majority_is_up() -> None:
@@ -392,32 +347,44 @@ def test_operations_take_turns_on_running_nodes_while_a_majority_is_up() -> None
     assert len({each.order for each in added}) == len(added)
 
 
-@pytest.mark.parametrize(
-    ("fault", "wait_ns", "share", "node"),
-    [
-        (f.Kill(A), 0, 1 / 2, "a"),
-        (f.Stop(("minority with leader",)), 5, 1 / 3, LEADER),
-        (f.PowerLoss(("minority without leader",)), 0, 1 / 2, FOLLOWER),
-        (f.KillAtFailpoint(A), 0, 1 / 2, "a"),
-        (f.Partition("", (("b", "a"), ("c", "a"))), 5, 1 / 3, "a"),
-        (f.Partition("", (("b", "a"),)), 0, 0, ""),
-        (f.Restart(A), 5, 0, ""),
-    ],
-)
-def test_some_faults_come_right_after_an_operation_on_their_node(
-    fault: f.Action, wait_ns: int, share: float, node: str
-) -> None:
+def add_compactions(fault: f.Action, wait_ns: int) -> list[tuple[Any, Any]]:
+    """Plans a step 600 times. Returns the operations that come before them, each with its step."""
     planned = [
         TimedFault(100 * MS * n, fault, SERIES_MAX * n, awaits_write_ns=wait_ns) for n in range(1, 601)
     ]
-    steps: list[Any] = add_maintenance(planned, {"compact": ""}, THREE, (0, 0), Draws(1))
-    aimed = [(a, b) for a, b in pairwise(steps) if isinstance(a.fault, f.Custom)]
-    assert len(aimed) / len(planned) == pytest.approx(share, rel=0.2)
-    for operation, step in aimed:
-        assert (operation.fault.nodes, operation.awaits_write_ns) == ((node,), wait_ns)
+    steps = add_maintenance(planned, {"compact": ""}, THREE, (0, 0), Draws(1))
+    pairs = [(a, b) for a, b in pairwise(steps) if isinstance(a.fault, f.Custom)]
+    for operation, step in pairs:
+        assert (operation.awaits_write_ns, step.awaits_write_ns) == (wait_ns, min(wait_ns, SECOND))
         assert MS <= step.time - operation.time <= 100 * MS and 0 < operation.order - step.order < SERIES_MAX
-        assert getattr(step.fault, "during", "compact") == "compact"
+    return pairs
+
+
+@pytest.mark.parametrize(
+    ("fault", "node"),
+    [
+        (f.Kill(A), "a"),
+        (f.Stop(("minority with leader",)), LEADER),
+        (f.PowerLoss(("minority without leader",)), FOLLOWER),
+        (f.KillAtFailpoint(A), "a"),
+    ],
+)
+def test_half_of_the_crashes_come_right_after_an_operation_on_their_node(fault: f.Action, node: str) -> None:
+    aimed = add_compactions(fault, 0)
+    assert len(aimed) == pytest.approx(300, rel=0.2)
+    assert {operation.fault.nodes for operation, _ in aimed} == {(node,)}
+    assert {getattr(step.fault, "during", "compact") for _, step in aimed} == {"compact"}
     ways = {(v["awaited"], "repeated" in v) for v in (dict(each.fault.values) for each, _ in aimed)}
-    assert not aimed or ways == (
-        {(False, True)} if isinstance(fault, AtFailpoint) else {(False, False), (True, False)}
-    )
+    assert ways == ({(False, True)} if isinstance(fault, AtFailpoint) else {(False, False), (True, False)})
+
+
+@pytest.mark.parametrize("fault", [f.Partition("", (("b", "a"),)), f.Restart(A)])
+def test_an_operation_follows_each_awaited_write_on_the_node_that_has_answered(fault: f.Action) -> None:
+    assert not add_compactions(fault, 0)
+    assert [operation.fault.nodes for operation, _ in add_compactions(fault, 9 * SECOND)] == [(LAST,)] * 600
+
+
+def test_half_of_the_failpoints_stay_amid_writes_although_an_operation_comes_first() -> None:
+    pairs = add_compactions(f.KillAtFailpoint(A, during="writes"), 5)
+    assert len(pairs) == 600
+    assert sum(step.fault.during == "writes" for _, step in pairs) == pytest.approx(300, rel=0.2)

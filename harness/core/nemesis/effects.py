@@ -22,8 +22,6 @@ class Effects:
         self.standing: dict[str, type[Action]] = {}
         """Maps the name of each active fault to the class of its heal. The oldest fault comes first. The user's own
         faults appear under the name of their family."""
-        self.proved = set[str]()
-        """The families that have had an effect."""
         self.victims: list[str] = []
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self.last_victims: dict[str | None, str] = {}
@@ -93,8 +91,6 @@ class Effects:
             self.ended_ns = max(self.ended_ns, evidence.verified_ns)
         if isinstance(fault, Disruption):
             self._note_absence(fault, evidence)
-            if evidence.verified:
-                self.proved.add(fault.family)
             if evidence.verified and not faults.is_instant(fault):
                 name = fault.family if isinstance(fault, Custom) else faults.tag_of(fault)
                 self.standing[name] = fault.heal

@@ -28,14 +28,13 @@ SKIPS_MAX = 4
 """Reads and writes take different paths, so many bursts have only one kind. A write skips at most so many reads."""
 
 SLOWER_EVERY = 6
-"""After this many requests, the pauses of the steady flow grow by their first length."""
-PAUSE_NS_MAX = 500 * MS
+"""After this many requests, the pauses of the steady flow grow by their first length, up to the election timeout."""
 
 USUAL_CLIENTS = 3
 """A request goes to one of a node's first so many free clients, because each further one costs a connection or a process."""
 
-KNOCK_GAP_NS, KNOCKS_AT_FULL_SPEED = MS, 16
-"""After so many knocks, each gap is that share of the time since the first one."""
+KNOCK_GAP_NS = MS
+"""The time between the first two knocks."""
 
 ANY_NODE = ""
 
@@ -81,10 +80,10 @@ class Bursts:
         self._requests = deque(sorted([*self._requests, *requests], key=lambda each: each.due_ns))
 
     def knock(self, node: str, span_ns: int) -> None:
-        """Asks a node for the latest write every millisecond, and later less often, until it answers or the time is over."""
+        """Asks a node for the latest write with gaps that double, until it answers or the time is over."""
         now_ns, times = self._now_ns(), [0]
         while times[-1] < span_ns:
-            times.append(times[-1] + max(KNOCK_GAP_NS, times[-1] // KNOCKS_AT_FULL_SPEED))
+            times.append(max(KNOCK_GAP_NS, 2 * times[-1]))
         for read in self.list_checks()[:1]:
             self.burst(Request(now_ns + each, node, read, knocks_since_ns=now_ns) for each in times)
 
@@ -124,7 +123,8 @@ class Bursts:
                 return found, self
         if self._due_ns <= ctx.time:
             self._sent += 1
-            pause_ns = max(self._gap_ns, min(self._gap_ns * (1 + self._sent // SLOWER_EVERY), PAUSE_NS_MAX))
+            grown_ns = self._gap_ns * (1 + self._sent // SLOWER_EVERY)
+            pause_ns = max(self._gap_ns, min(grown_ns, self._session.test.election_ns))
             self._due_ns = ctx.time + 1 + ctx.draw("flow", ctx.time) % (2 * pause_ns)
             nodes = [node for node in self._session.world.nodes if node not in self._avoided]
             # Further requests to a silent node would only use up its clients.

@@ -8,9 +8,10 @@ from sunder.checkers.verdict import Undecidable
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.late_operations import RECOVERY_NS_MIN, perform_every_kind
+from sunder.harness.core.rounds.settle import QUICK_KEYS_MAX
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import Session
-from sunder.harness.core.spec.guarantees import compares_replicas
+from sunder.harness.core.spec.guarantees import Checks, compares_replicas
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
 from sunder.history.cluster_state import EXITED
 from sunder.history.excerpt import Excerpt
@@ -30,8 +31,7 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, li
     parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
     comparison = Comparison(session, stopwatch)
     if parts:
-        retired = session.keys.list_retired()[:RETIRED_KEYS_MAX]
-        keys = [(part, key) for part in parts for key in dict.fromkeys([*part.list_final_keys(), *retired])]
+        keys = [(part, key) for part in parts for key in _choose_keys(part)]
         comparison = await _compare_keys(session, stopwatch, keys)
     elif stopwatch and session.test.observes and session.inspector.sees_differences:
         comparison = InspectedComparison(session, stopwatch, is_loaded=False, is_last=True)
@@ -52,6 +52,15 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, li
         comparison.record_summary()
         comparison.record_differences()
     return late_keys
+
+
+def _choose_keys(part: Session) -> list[str]:
+    """Returns the keys to compare. A linearizable read needs no waiting, and the final reads then show any difference."""
+    keys = [*dict.fromkeys([*part.list_final_keys(), *part.keys.list_retired()[:RETIRED_KEYS_MAX]])]
+    is_linearizable = (
+        Checks.of(part.database).guarantees_by_checker(part.workload).get("linearizability") is True
+    )
+    return keys[-QUICK_KEYS_MAX:] if is_linearizable and not part.test.pace.is_thorough else keys
 
 
 async def _compare_keys(

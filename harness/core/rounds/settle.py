@@ -25,7 +25,7 @@ READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 """The most keys that are read after a round, and that are compared on all nodes."""
 
 QUICK_KEYS_MAX = 4
-"""Both limits in the rounds that are not thorough."""
+"""Both limits in a run that is not thorough."""
 
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
@@ -111,8 +111,7 @@ class Examiner:
         return 0 if is_standby else test.pace.rejoin_elections * test.election_ns / SECOND
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
-        if self._load.round.number % part.test.pace.thorough_every:
-            count = QUICK_KEYS_MAX
+        count = count if part.test.pace.is_thorough else QUICK_KEYS_MAX
         return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
 
     def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:

@@ -1,6 +1,6 @@
 """Waits for the moments that only a world with a `Tap` can see: a message between nodes, and a port that opens.
 
-A dense round knocks at some of them: it asks a node for the latest write, every millisecond. That rule exists for nodes that
+A dense round knocks at some of them: it asks a node for the latest write, again and again. That rule exists for nodes that
 serve before they have recovered (`serves-before-recovery`), or that have just won an election and still know too little.
 """
 
@@ -14,19 +14,17 @@ from sunder.harness.core.spec.running_world import Tap
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import choose
 
-KNOCKS_EVERY = 3
-"""After one start, resume or failover in so many, a node is asked in its very first milliseconds."""
-
 
 class Taps:
     """Knocks at nodes, and counts messages. Without a `Tap`, it never knocks.
 
-    `wake` tells the interpreter that its generator has news. The `step` of a method identifies its random numbers.
+    `wake` tells the interpreter that its generator has news.
     """
 
     def __init__(self, session: Session, wake: Callable[[], None]) -> None:
         self._session, self._wake, self._tap = session, wake, cast(Tap, session.world)
         self._knockers: list[asyncio.Task[None]] = []
+        self._span_ns = session.test.election_ns // 8
 
     def count_messages(self, nodes: Sequence[str], count: int, limit_ns: int) -> asyncio.Task[Link | None]:
         """Returns a task for `Tap.await_message`."""
@@ -36,35 +34,35 @@ class Taps:
         return task
 
     def knock_at_return(self, bursts: Bursts, nodes: Collection[str], step: int) -> None:
-        """Sometimes knocks at one of these nodes as soon as its port is open."""
+        """Knocks at one of these nodes as soon as its port is open. The `step` identifies its random choice."""
 
         async def await_port(node: str) -> None:
             while not self._tap.listens(node):
                 await self._session.world.sleep(KNOCK_GAP_NS // 2)
             self._knock(bursts, node)
 
-        if (serving := {*nodes} & {*self._session.world.nodes}) and self._is_chosen(step):
+        if (serving := {*nodes} & {*self._session.world.nodes}) and self._session.test.world.sees_calls:
             node = choose(sorted(serving), self._session.draw, "knocked", step)
             self._knockers.append(self._session.world.spawn(await_port(node), name="knock"))
 
-    def knock_at_election(self, bursts: Bursts, step: int) -> None:
-        """Sometimes knocks at the next node that sends a message. If the leader is away, it has just begun an election."""
+    def knock_at_election(self, bursts: Bursts) -> None:
+        """Knocks at the next node that sends a message. If the leader is away, it has just begun an election."""
 
         async def await_sender() -> None:
+            await self._session.world.sleep(
+                self._span_ns
+            )  # a node that has just returned first gets old messages
             limit_ns = 2 * self._session.test.election_ns
             if link := await self._tap.await_message(bursts.list_present(), 1, limit_ns):
                 self._knock(bursts, link[0])
 
-        if self._is_chosen(step):
+        if self._session.test.world.sees_calls:
             self._knockers.append(self._session.world.spawn(await_sender(), name="knock"))
 
     def close(self) -> None:
         while self._knockers:
             self._knockers.pop().cancel()
 
-    def _is_chosen(self, step: int) -> bool:
-        return self._session.test.world.sees_calls and self._session.draw("knocks", step) % KNOCKS_EVERY == 0
-
     def _knock(self, bursts: Bursts, node: str) -> None:
-        bursts.knock(node, self._session.test.election_ns // 2)
+        bursts.knock(node, self._span_ns)
         self._wake()

@@ -8,8 +8,8 @@ class Pace(NamedTuple):
 
     served_max: int
     """The most operations that must succeed before and after the faults of a round."""
-    thorough_every: int
-    """One round of so many reads and compares its keys thoroughly. The others take only a few."""
+    is_thorough: bool
+    """Whether many keys are read and compared after each round. Otherwise, only the end of the run reads all of them."""
     rejoin_elections: int
     """For how many election timeouts a victim that refuses reads after a round is asked again."""
     renews_keys: bool
@@ -22,12 +22,17 @@ class Pace(NamedTuple):
 
 STEADY = Pace(
     served_max=100,
-    thorough_every=1,
+    is_thorough=True,
     rejoin_elections=0,
     renews_keys=True,
     spreads_faults=False,
     saves_cpu=False,
 )
 DENSE = Pace(
-    served_max=5, thorough_every=4, rejoin_elections=2, renews_keys=False, spreads_faults=True, saves_cpu=True
+    served_max=5,
+    is_thorough=False,
+    rejoin_elections=2,
+    renews_keys=False,
+    spreads_faults=True,
+    saves_cpu=True,
 )

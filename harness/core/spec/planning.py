@@ -72,7 +72,7 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     if MAINTENANCE in test.families:
         operations, end_ns = list_targets(test), test.time_ns
         if test.has_own_rounds and planned:
-            operations, end_ns = choose_operations(operations, draw, few=test.dense), planned[-1].time
+            operations, end_ns = choose_operations(operations, draw), planned[-1].time
         unit_ns = test.election_ns * 2 if test.dense else SECOND
         planned = add_maintenance(planned, operations, names, (begin_ns, end_ns), draw, unit_ns)
     return divide_into_rounds(planned, test.rounds, test.time_ns)

@@ -13,8 +13,10 @@ from sunder.harness.campaign.budget import Budget
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
+from sunder.harness.config.variation import list_families
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.executor import NoAnswer
+from sunder.nemeses.dense import CORE
 
 WORKLOADS = ["register", "set", "cart"]
 
@@ -77,11 +79,24 @@ def test_a_pull_request_keeps_the_faults_of_an_old_bug_in_more_jobs() -> None:
     assert 2 * count_kills("") < count_kills("main")
 
 
-def test_later_jobs_get_the_family_that_has_had_the_fewest_effects() -> None:
-    effects = {"fault": {"partition": 900, "kill": 600, "pause": 300, "disk-full": 1}}
-    jobs = search(lambda job: replace(passes(job), coverage=effects), "lockstep", nemesis="all", vary="all")
-    has_it = ["disk-full" in each.settings.nemesis for each in jobs]
-    assert all(has_it[1:])
+def test_each_job_has_the_core_families_and_those_that_have_had_the_fewest_effects() -> None:
+    def answer(job: Job) -> Outcome:
+        effects = {each: 0 if each == "disk-full" else 20 for each in job.settings.nemesis}
+        return replace(passes(job), coverage={"fault": effects})
+
+    jobs = [each.settings for each in search(answer, "lockstep", nemesis="all", vary="all")]
+    assert all({*each.nemesis} >= {*CORE} for each in jobs if each.nodes > 1)
+    assert {name for each in jobs[:9] for name in each.nemesis} >= {*list_families(jobs[0])}
+    assert all("disk-full" in each.nemesis for each in jobs[-3:])
+
+
+def test_errors_of_the_first_jobs_do_not_cost_all_later_ones_their_core_families() -> None:
+    def answer(job: Job) -> Outcome | NoAnswer:
+        is_broken = "pause" in job.settings.nemesis
+        return NoAnswer("crashed", "it is broken") if is_broken else replace(passes(job), traits=job.traits)
+
+    last = search(answer, "lockstep", nemesis="all")[-1].settings
+    assert {*last.nemesis} & {*CORE} == {*CORE} - {"pause"}
 
 
 def test_a_lagging_family_does_not_rule_out_single_nodes() -> None:

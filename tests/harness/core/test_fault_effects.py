@@ -48,7 +48,7 @@ def test_a_fault_stands_until_its_own_heal(fault: f.Disruption, name: str, state
     heal = f.undo(fault)
     for effects in (after(fault), after(fault, f.RestoreLinks(), f.EndCustom(N1, "other"))):
         assert (effects.standing, effects.ended_ns) == ({name: type(heal)}, 0)
-        assert effects.list_active_families() == effects.proved == {fault.family}
+        assert effects.list_active_families() == {fault.family}
         assert effects.find_broken(heal) == {*getattr(heal, "nodes", ())}
         assert effects.list_away() == (["n1"] if state else [])
         assert effects.list_separated() == (["n1"] if state == "separated" else [])
@@ -56,14 +56,14 @@ def test_a_fault_stands_until_its_own_heal(fault: f.Disruption, name: str, state
         assert effects.last_victims == {None: "n1", fault.family: "n1"}
     healed = after(fault, heal, heal)
     assert (healed.standing, healed.list_away(), healed.find_broken(heal)) == ({}, [], None)
-    assert (healed.ended_ns, healed.proved, healed.all_dead_ns) == (ended_ns, {fault.family}, 0)
+    assert (healed.ended_ns, healed.all_dead_ns) == (ended_ns, 0)
 
 
 @pytest.mark.parametrize("fault", [row[0] for row in FAULTS])
 def test_a_heal_is_still_needed_if_it_or_its_fault_was_not_proved(fault: f.Disruption) -> None:
     heal = f.undo(fault)
     missed, unhealed = after(fault, missed=fault), after(fault, heal, missed=heal)
-    assert (missed.standing, missed.proved) == ({}, set())
+    assert missed.standing == {}
     assert missed.find_broken(heal) == unhealed.find_broken(heal) == {*getattr(heal, "nodes", ())}
     assert [*unhealed.standing] == (["quota"] if isinstance(fault, f.Custom) else [])
     assert not (isinstance(fault, f.KillAtFailpoint) and missed.list_away())
