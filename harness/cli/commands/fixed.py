@@ -122,7 +122,6 @@ def fixed(
     for name in (*plugin_names, *([str(project.path)] if project else [])):
         loading.load(name, builds=False)  # only now, because a client may be a program that the build makes
     source = inputs.read(path)
-    note_sabotage(source.settings)
     if warning := check_scheduling(source):
         screen.note(warning)
     repository = _find_repository(command) if command else project and projects.find_repository(project)
@@ -138,6 +137,7 @@ def fixed(
         builds = Builds(source, repeater, own, repository, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
+        note_sabotage(source.settings)
         new.world = old.world = own.get("world", "")
         new.tell = old.tell = lambda each, attempt: screen.note(f"{each.name}, {attempt}")
 
