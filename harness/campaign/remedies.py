@@ -161,9 +161,9 @@ def _explain(symptom: str, failed: set[int], jobs: Sequence[Outcome]) -> Iterato
 
     def weigh(trait: str) -> tuple[bool, bool, float]:
         """The fault that most witnesses name comes first. Most failures need a fault, so a family that all had comes
-        before a setting that a few share by chance."""
+        before a setting that a few share by chance. A setting ranks with it if more jobs have passed without it than failed."""
         without = Rate(len(own) - together[trait], len(jobs) - had[trait])
-        is_needed = trait in families and not without.matched
+        is_needed = not without.matched and (trait in families or len(jobs) - had[trait] > len(own))
         return (
             2 * blamed[trait] > len(own),
             is_needed,

@@ -13,6 +13,8 @@ from sunder.harness.campaign.budget import Budget
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.remedies import find_suspects
+from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import list_families
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.executor import NoAnswer
@@ -97,6 +99,21 @@ def test_errors_of_the_first_jobs_do_not_cost_all_later_ones_their_core_families
 
     last = search(answer, "lockstep", nemesis="all")[-1].settings
     assert {*last.nemesis} & {*CORE} == {*CORE} - {"pause"}
+
+
+def test_a_failure_that_needs_a_setting_costs_no_family() -> None:
+    def make(is_red: bool) -> Outcome:
+        failures = ((Failure("dynamo", "cart", "stale"), ""),) if is_red else ()
+        return Outcome(
+            configuration="a",
+            settings=Settings(nemesis=CORE),
+            verdict=Valid.INVALID if is_red else Valid.VALID,
+            failures=failures,
+            traits=(*CORE, f"batch={is_red}"),
+            seconds=10,
+        )
+
+    assert find_suspects([make(each) for each in (False, True, False, False, True)]) == ["batch=True"]
 
 
 def test_a_lagging_family_does_not_rule_out_single_nodes() -> None:

@@ -1,7 +1,6 @@
 """The events that hardly ever happen by chance: each takes effect, and is judged."""
 
 import json
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -83,4 +82,6 @@ def test_a_dense_run_knocks_counts_messages_and_ends_with_a_crash(tmp_path: Path
         ("settle", 0),
     ]
     reads = [op for op in history.client if op.f == "get"]
-    assert any(a.node == b.node and b.invoke.time - a.invoke.time == MS for a, b in pairwise(reads))
+    for restart in [op for op in history.nemesis if op.f == "restart"][:-1]:
+        asked = {op.node for op in reads if 0 < op.invoke.time - restart.invoke.time < 10 * MS}
+        assert asked >= {*restart.invoke.value["nodes"]}
