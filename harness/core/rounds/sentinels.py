@@ -70,6 +70,11 @@ class _Sentinels:
             op.key for op in self._session.recorder.latest_served.values()
         )
         has_enough = len(self._acknowledged) >= ACKNOWLEDGED or len(self._tried) >= ATTEMPTS_MAX
+        if not (
+            has_enough or self._session.test.pace.is_thorough
+        ):  # each sentinel costs a final read on every node
+            running = self._tried.intersection(op.key for op in self._session.recorder.list_running())
+            has_enough = len(running | self._acknowledged) > ACKNOWLEDGED
         if (
             has_enough
             or crash != self._crash
