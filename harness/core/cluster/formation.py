@@ -241,12 +241,12 @@ class Formation:
         own = max(Timing.of(self.database).formation_seconds, self.cluster.test.recovery_time_seconds)
         while (formed := await self.prove()).decline(before):
             awaited = [*formed.silent] or [CLUSTER]
-            if clock.time() >= began + self._find_limit_seconds(*awaited, own=own):
-                break
+            if (seconds := clock.time() - began) >= self._find_limit_seconds(*awaited, own=own):
+                if (since_ns := self.cluster.patience.find_start_ns(*awaited)) is not None:
+                    seconds = max(seconds, (self.cluster.world.now_ns() - since_ns) / 1e9)
+                return replace(formed, waited_seconds=round(seconds))
             await asyncio.sleep(5 * POLL_S)
-        return (
-            replace(formed, waited_seconds=round(clock.time() - began)) if formed.decline(before) else formed
-        )
+        return formed
 
     def _find_limit_seconds(self, *subjects: str, own: float = 0) -> float:
         """Returns how long to wait. By default, the wait's `own` limit is the time in which a cluster must form."""

@@ -2,7 +2,7 @@
 
 Many steps wait for service: the end of a round, the recovery, the final reads, and the last proofs. Each has its own limit.
 If one of them gives up, the later ones count its time too. They end when the database has had all the time that it declares.
-A success, or a step of the nemesis, gives them their own limits back.
+After a success, or a step of the nemesis, each wait has its full limit again.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ class Patience:
         self._cluster = cluster
         self._since_ns: dict[str, int] = {}
         """For each overdue subject, the start of the first wait that has given up."""
+        self._recovered_ns = 0
 
     def find_limit_ns(self, own_ns: float, *subjects: str) -> int:
         """Returns how long to wait from now, until one of the subjects serves. `own_ns` is the wait's own limit.
@@ -35,12 +36,23 @@ class Patience:
         test, world = self._cluster.test, self._cluster.world
         if test.is_impatient:
             return int(min(own_ns, test.short_wait_ns))
-        if not (subjects and all(each in self._since_ns for each in subjects)):
+        if (since_ns := self.find_start_ns(*subjects)) is None:
             return int(own_ns)
-        last_read_ns = Timing.of(test.database).last_read_seconds * SECOND
-        declared_ns = max(test.recovery_ns + last_read_ns, world.restart_ns)
-        end_ns = max(self._since_ns[each] for each in subjects) + declared_ns
+        # The times for reads and for the formation count from the recovery, which a slow restart puts off.
+        timing, recovered_ns = Timing.of(test.database), max(since_ns + test.recovery_ns, self._recovered_ns)
+        serving_ns = recovered_ns + max(timing.last_read_seconds, timing.formation_seconds) * SECOND
+        end_ns = max(serving_ns, since_ns + world.restart_ns)
         return int(min(own_ns, max(test.short_wait_ns, end_ns - world.now_ns())))
+
+    def find_start_ns(self, *subjects: str) -> int | None:
+        """Returns since when the run has waited for all these subjects. Returns None unless all are overdue."""
+        if subjects and all(each in self._since_ns for each in subjects):
+            return max(self._since_ns[each] for each in subjects)
+        return None
+
+    def note_recovery(self) -> None:
+        """Notes that a wait for the nodes has just succeeded: none is late, and the cluster has formed."""
+        self._recovered_ns = self._cluster.world.now_ns()
 
     def give_up(self, since_ns: int, *subjects: str) -> None:
         """Notes that these subjects have not served during a whole wait, which began at `since_ns`."""

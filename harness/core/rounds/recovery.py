@@ -91,14 +91,19 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
     # A node that has just been restarted may need longer than the time that the user allows for the recovery.
     longest_ns = max(test.recovery_ns, world.restart_ns)
     patience = session.cluster.patience
-    limits_ns = {each: patience.find_limit_ns(longest_ns, each) for each in (CLUSTER, *world.nodes)}
-    awaited = [CLUSTER]
+    limits_ns = {
+        each: patience.find_limit_ns(longest_ns, each) for each in (CLUSTER, *world.nodes, *test.watched)
+    }
+    awaited, was_late = [CLUSTER], False
     while world.now_ns() - began < max((limits_ns[each] for each in awaited), default=test.recovery_ns):
         await world.sleep(OBSERVE_EVERY_NS)
         absent = await world.absent()
         late = {node for node, reason in absent.items() if reason != EXITED}
         formed = await session.cluster.formation.has_formed()
         awaited = [*late] or ([] if formed else [CLUSTER])
+        if was_late and not awaited:
+            patience.note_recovery()
+        was_late = bool(awaited)
         if formed and not late_keys and not late:
             late_keys = await _use_workloads(session)
             if isinstance(session.workload, PassThrough):  # it has written keys that the final reads need
@@ -107,7 +112,7 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
         in_a_row = in_a_row + 1 if recovered else 0
         if in_a_row >= 2 and world.now_ns() - quiet_ns >= RECOVERY_NS_MIN:
             break
-        if len(absent) == len(world.nodes) and not late:
+        if absent.keys() >= {*world.nodes} and not late:
             break  # no node can come back
     patience.give_up(began, *awaited)
     if late and formed and not late_keys:

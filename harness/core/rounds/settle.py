@@ -142,6 +142,7 @@ class Examiner:
             if len(absent) == len(world.nodes) and not late:
                 return "no node was running"
             if not late and await session.cluster.formation.has_formed():
+                patience.note_recovery()
                 return ""
             if world.now_ns() >= began_ns + limit_ns:
                 break

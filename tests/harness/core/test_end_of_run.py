@@ -10,6 +10,7 @@ from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.session import open_session
@@ -106,6 +107,29 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
     world.run(recover(run, None))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
     assert [each.value for each in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
+
+
+def test_the_recovery_waits_for_a_supporting_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    class Proxied(SlowWorld):
+        async def absent(self) -> dict[str, str]:
+            return {"proxy": "no answer"} if await super().absent() else {}
+
+    run = session(Proxied(40), Uncompared)
+    monkeypatch.setattr(sunder.Test, "supporting_nodes", ("proxy",))
+    run.world.run(recover(run, None))
+    assert run.world.now_ns() / SECOND == pytest.approx(41, abs=1)
+
+
+@pytest.mark.parametrize(("back_s", "end_s"), [(0, 60), (55, 85)])
+def test_the_time_for_the_last_reads_counts_from_the_end_of_a_slow_restart(back_s: int, end_s: int) -> None:
+    class Usual(Uncompared):
+        timing = sunder.Timing(last_read_seconds=30)
+
+    run = session(SlowWorld(back_s), Usual)
+    run.cluster.patience.give_up(0, CLUSTER)
+    run.world.run(recover(run, None))
+    limit_ns = run.cluster.patience.find_limit_ns(100 * SECOND, CLUSTER)
+    assert (run.world.now_ns() + limit_ns) / SECOND == pytest.approx(end_s, abs=1)
 
 
 def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
