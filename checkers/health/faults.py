@@ -57,6 +57,7 @@ from sunder.nemeses.fault import (
     spares_processes,
     tag_of,
 )
+from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.harm import WHOLE_DISK, Harm
 
 UNCHANGED = "nothing changed"
@@ -113,6 +114,10 @@ class Faults(Checker):
                 seen["fired"] = seen.get("fired", 0) + (fired or 0)
             if op.invoke.meta.get("heal") or op.parent is not None:
                 continue  # part of the recovery, not a fault that the user requested
+            if issubclass(FAULTS.get(op.f, object), FirstStartFault) and not history.header.config.get(
+                "faults"
+            ):
+                continue  # it does not show that the random faults of its family work under load
             seen["requested"] += 1
             why = idle.get(op.index)
             if why is None and _packets(history, op) != 0:

@@ -184,3 +184,9 @@ def test_an_unfinished_change_of_the_members_has_a_reason(after: Any, why: str) 
 def test_only_families_with_an_active_fault_are_unhealed_and_a_backup_is_no_fault() -> None:
     steps = inject("kill", 1), step(4, "pause", "n2"), step(5, "custom", "n1", family="backup")
     assert find_unhealed_families(tell(*steps, families=("kill", "pause", "backup"))) == ["pause"]
+
+
+def test_a_crash_in_the_first_start_proves_its_family_only_if_the_user_wrote_it() -> None:
+    crash = step(0, "kill-in-first-start", "n1")
+    assert "no such fault was injected" in explain("fault:failpoint", crash)
+    assert explain("fault:failpoint", crash, config={"faults": "faults.yaml"}) == ""
