@@ -119,7 +119,8 @@ def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> 
     """Returns the traits that all jobs with an error had, and no job that ran to its end. Chance causes some errors."""
     harmless = {trait for job in jobs if job.verdict in (Valid.VALID, Valid.INVALID) for trait in job.traits}
     shared = set(errors[0].traits).intersection(*(each.traits for each in errors))
-    return [] if errors[0].is_transient else sorted(shared - harmless - {*MILD})
+    usual = {HARSH_FILE_SYSTEM, BROKEN_NODES}  # jobs have these by default, and not by their seed
+    return [] if errors[0].is_transient else sorted(shared - harmless - usual)
 
 
 def _avoid_error(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str]:

@@ -13,7 +13,7 @@ from sunder.harness.campaign.budget import Budget
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
-from sunder.harness.campaign.remedies import find_suspects
+from sunder.harness.campaign.remedies import CRASHED_START, HARSH_FILE_SYSTEM, find_suspects
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import list_families
 from sunder.harness.judging.failure import Failure
@@ -99,6 +99,17 @@ def test_errors_of_the_first_jobs_do_not_cost_all_later_ones_their_core_families
 
     last = search(answer, "lockstep", nemesis="all")[-1].settings
     assert {*last.nemesis} & {*CORE} == {*CORE} - {"pause"}
+
+
+def test_an_error_that_only_a_crashed_start_has_had_is_avoided() -> None:
+    error = Outcome(
+        configuration="a",
+        settings=Settings(),
+        verdict=Valid.HARNESS_ERROR,
+        failures=((Failure("dynamo", "", "error"), ""),),
+        traits=(CRASHED_START, HARSH_FILE_SYSTEM),
+    )
+    assert find_suspects([error]) == [CRASHED_START]
 
 
 def test_a_failure_that_needs_a_setting_costs_no_family() -> None:
