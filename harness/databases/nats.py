@@ -66,7 +66,7 @@ class Nats(sunder.Database):
         "2m",
         "always",
         varies=("always",),
-        protects_from=("power-loss", "power-loss-at-failpoint"),
+        protects_from=("power-loss",),
     )
     replicas_min = sunder.option("fewest replicas that the maintenance gives the bucket", 5, varies=(1, 3))
     history = sunder.option("values that the bucket keeps for each key", 1, varies=(2, 64))

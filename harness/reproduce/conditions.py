@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Iterable
+
 import msgspec
 
 from sunder.harness.config import configuration
@@ -91,7 +93,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def protect_from(self, needs: Conditions) -> bool:
         """Whether a setting rules out a bug that was only seen without it. A failure despite it is another bug."""
         added = self.protections.keys() - needs.tuning.keys() - needs.protections.keys()
-        return any(fault in needs.faults for name in added for fault in self.protections[name])
+        return any(covers(self.protections[name], needs.faults) for name in added)
 
     def intersect(self, other: Conditions) -> Conditions:
         """Returns what both have, and the protections of either."""
@@ -101,6 +103,19 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             options=dict(sorted(self.options.items() & other.options.items())),
             protections=self.protections | other.protections,
         )
+
+
+def covers(protects_from: Collection[str], faults: Iterable[str]) -> bool:
+    """Whether an option protects from one of these faults. A name also stands for that fault at a special moment.
+
+    >>> covers(["power-loss"], ["power-loss-in-first-start"]), covers(["power-loss-at-failpoint"], ["power-loss"])
+    (True, False)
+    """
+    return any(
+        each in protects_from
+        or each.removesuffix("-at-failpoint").removesuffix("-in-first-start") in protects_from
+        for each in faults
+    )
 
 
 def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:

@@ -9,7 +9,7 @@ from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
-from sunder.harness.reproduce.conditions import name_fault
+from sunder.harness.reproduce.conditions import covers, name_fault
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import FAULTS, Disruption, Settle, tag_of
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -104,7 +104,7 @@ def move_faults(schedule: Schedule, settings: Settings, nodes: tuple[str, ...]) 
 def list_tuning(schedule: Schedule) -> list[str]:
     """Returns the options that shrinking may reset. Leaves out those that protect from a fault of the schedule."""
     known, tags = options_of_system(schedule.system) or {}, {tag_of(each.fault) for each in schedule.faults}
-    return [name for name in read_tuning(schedule) if tags.isdisjoint(known[name].protects_from)]
+    return [name for name in read_tuning(schedule) if not covers(known[name].protects_from, tags)]
 
 
 def reset_tuning(schedule: Schedule, names: Collection[str]) -> Schedule:

@@ -34,6 +34,7 @@ from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.regression import replay_in_test
 from sunder.harness.reproduce.shrinking import Shrunk, excerpts, passes
+from sunder.harness.reproduce.shrinking.edits import list_tuning
 from sunder.harness.reproduce.shrinking.guesses import Guesses
 from sunder.harness.reproduce.shrinking.oracle import GONE
 from sunder.history.history import History
@@ -41,6 +42,7 @@ from sunder.history.journal import MemoryJournal
 from sunder.history.op import Header, Op
 from sunder.history.text import parse
 from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle
+from sunder.nemeses.first_start import KillInFirstStart, PowerLossInFirstStart
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
@@ -272,8 +274,20 @@ class Tuned(Etcd):
         "2m",
         "always",
         varies=("always",),
-        protects_from=("power-loss", "power-loss-at-failpoint"),
+        protects_from=("power-loss",),
     )
+
+
+@pytest.mark.parametrize(
+    ("fault", "tuning"),
+    [(PowerLossInFirstStart(("n1",)), []), (KillInFirstStart(("n1",)), ["sync_interval"])],
+)
+def test_an_option_protects_from_a_fault_at_any_moment(
+    monkeypatch: pytest.MonkeyPatch, fault: Any, tuning: list[str]
+) -> None:
+    monkeypatch.setitem(DATABASES.data, "tuned", Tuned)
+    config = {"options": {"sync_interval": "always"}}
+    assert list_tuning(Schedule(system="tuned", config=config, faults=(TimedFault(0, fault),))) == tuning
 
 
 @pytest.mark.parametrize(
