@@ -12,10 +12,10 @@ Jobs (planner.py, job.py)
 
 Known failures (remedies.py)
     A failure is known from its second run. While known failures take more than a tenth of the time, further jobs get the
-    mildest remedy that no failed job has had: a calm or synced start, a kinder file system, a replaced node. Only then do they lose
-    the fault that the witness names, or else other settings and faults. If known failures take far more, jobs get all
-    remedies at once, and end at a known failure. Jobs that the user has listed get none. A pull request gives known failures
-    half of its time.
+    mildest remedy that no failed job has had: no crash in the first start, a synced start, a kinder file system, a replaced
+    node. Only then do they lose the fault that the witness names, or else other settings and faults. If known failures take far
+    more, jobs get all remedies at once, and end at a known failure. Jobs that the user has listed get none. A pull request
+    gives known failures half of its time.
 
 The log (records.py, log.py)
     All that happens is appended to one log. Resuming reads it again, and is refused if a file that runs has changed

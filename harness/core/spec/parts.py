@@ -175,7 +175,7 @@ class Tolerance(Part):
     excluded_faults: Mapping[str, str] = {}
     """The families of faults after which the guarantees do not hold, each with the reason. sunder refuses them."""
     expected_exits: tuple[ExpectedExit, ...] = ()
-    """The exits that are no bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
+    """The exits that are not bugs, such as `(sunder.ExpectedExit("disk-full", "No space left"),)`."""
     needs_restart: tuple[str, ...] = ()
     """The harms among `disk-full`, `disk-error` and `file-error` after which a node works again only if it is restarted.
     Their heal then kills the node, and starts it."""

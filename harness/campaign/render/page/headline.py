@@ -171,7 +171,7 @@ def _advise(s: Summary) -> tuple[Markup, str]:
         return handle(entry)
     if any(each.warning for each in s.catches):
         return say(
-            "Remove the cause that the headline names, or raise `--budget`. `self_test: 0` accepts it."
+            "Remove the cause that the headline names, or raise `--budget`. `self_test: 0` turns the self-test off."
         )
     if s.not_run:
         return say(f"To run the other jobs, {RESUME}.")

@@ -15,8 +15,8 @@ from sunder.harness.results.report.parts import format_message, table
 NAME = "self-test"
 
 LEAD = (
-    "sunder has repeated these jobs with a bug of its own, after they had passed without it. "
-    "Their failures are no bugs of the database, and count nowhere else."
+    "sunder has repeated these jobs with a bug that it planted on purpose, after they had passed without it. "
+    "Their failures are not bugs of the database, and count nowhere else."
 )
 
 
