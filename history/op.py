@@ -39,6 +39,9 @@ SETTLE = "settle"
 ENDED_EARLY = "ended-early"
 """The name of an event that says why a run had fewer rounds than planned."""
 
+SHORT_VALUES = "short-values"
+"""The kind of observation that says why a run with `large_values` has none."""
+
 SAME_KEYS = "same-keys"
 """The name of an observation that says why no key has retired, although the run needed that."""
 

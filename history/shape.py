@@ -115,6 +115,7 @@ _OBSERVED = {
     "quorums": _event(dict[str, int], _Observing),
     "absent": _event(dict[str, str], _Observing),
     "value-limit": _event(int, _Observing),
+    "short-values": _event(str, _Observing),
     "ranges": _event(dict[str, list[str]], _Observing),
 }
 """Maps each kind of observation to the type of its successful completion."""

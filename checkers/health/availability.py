@@ -37,7 +37,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, Header, is_auditor
+from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SHORT_VALUES, Header, is_auditor
 from sunder.nemeses.harm import LOSES_DATA, Harm
 
 NO_PHASE = "run"
@@ -287,6 +287,7 @@ def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str
         ),
         *_name_refusing_nodes(history, standbys),
         *(f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)),
+        *(f"large values, because {op.value}" for op in history.select_observations(SHORT_VALUES)),
     ]
 
 

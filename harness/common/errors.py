@@ -22,7 +22,10 @@ class NodeProblem(MachineProblem):
 
 
 class FailedStart(Exception):
-    """The cluster has not come up after a crash in the first start of a node. The checker `crashes` judges that."""
+    """The cluster has not come up after a crash in the first start of a node.
+
+    The checker `crashes` judges that, if a control start shows that the cluster comes up without the crash (execution.py).
+    """
 
     def __init__(self, absent: dict[str, str]) -> None:
         super().__init__(absent)

@@ -15,7 +15,13 @@ from msgspec import structs
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import progress as display
 from sunder.harness.common import scratch
-from sunder.harness.common.errors import UsageError, describe_error, identify_error
+from sunder.harness.common.errors import (
+    MachineProblem,
+    NoProgress,
+    UsageError,
+    describe_error,
+    identify_error,
+)
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
@@ -28,6 +34,7 @@ from sunder.harness.judging.prefix_judge import PrefixJudge
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import Failure, Judged, judge
 from sunder.history.journal import read_journal, read_text
+from sunder.history.op import SHORT_VALUES
 from sunder.history.stream import has_operations
 from sunder.nemeses.schedule import read_value_limit
 
@@ -62,11 +69,11 @@ def run(
     The capture, and the world's large files in the folder, stay only if the run is invalid, or if it `keeps_evidence`.
     Without a `progress` function, the run adds its round to the progress line of the process, if there is one.
     """
-    began = perf_counter()
+    began, own_folder = perf_counter(), folder
     if progress is None and display.is_shown():
         progress = _watch_rounds()
     if test.lacks_value_limit:
-        test = replace(test, tried_bytes_max=_try_large_values(test))
+        test = _try_large_values(test)
     with ExitStack() as stack:
         if folder is None and has_judge(test):  # the judge reads the history from a file
             folder = stack.enter_context(scratch.folder("run"))
@@ -76,6 +83,11 @@ def run(
         decision, history = _judge(test, recorded, live)
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
+    if recorded.has_failed_start and not _can_start(control := replace(test, is_control_start=True)):
+        # The crash is not to blame, so the error of an ordinary start replaces this history.
+        if own_folder is not None:
+            (own_folder / run_files.HISTORY).unlink(missing_ok=True)
+        return run(control, folder=own_folder, keeps_evidence=keeps_evidence)
     if decision.verdict is not Valid.INVALID and not keeps_evidence:
         recorded = structs.replace(recorded, capture=b"", changes=b"")
     seconds = perf_counter() - began
@@ -87,13 +99,27 @@ def run(
     return result
 
 
-def _try_large_values(test: Test) -> int:
-    """Returns the limit that a cluster without faults shows, or 0 (participants/value_limit.py)."""
+def _can_start(control: Test) -> bool:
+    display.detail(lambda: "starting the cluster without the crash")
+    try:
+        return not _record_in_world(control, None, None, None).errors
+    except (UsageError, MachineProblem, NoProgress):
+        return False
+
+
+def _try_large_values(test: Test) -> Test:
+    """Returns the test with the limit that a cluster without faults shows, or with 0 (participants/value_limit.py)."""
     display.detail(lambda: "trying large values")
     calm = replace(
         test, faults=(), script=None, schedule=None, crashed_start=False, weather=False, reached=None
     )
-    return read_value_limit(read_journal(_record_in_world(calm, None, None, None).journal)) or 0
+    recorded = _record_in_world(calm, None, None, None)
+    history = read_journal(recorded.journal)
+    if bytes_max := read_value_limit(history):
+        return replace(test, tried_bytes_max=bytes_max)
+    problems = [op.value for op in history.select_observations(SHORT_VALUES)]
+    problems += [f"their trial ended with {each.strip().splitlines()[-1]}" for each in recorded.errors]
+    return replace(test, tried_bytes_max=0, trial_problem=next(iter(problems), ""))
 
 
 def _watch_rounds() -> Callable[[Progress], None]:

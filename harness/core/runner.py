@@ -28,9 +28,8 @@ async def run_rounds(session: Session) -> None:
     async with aclosing(load), session.running_nodes(), aclosing(timer):
         participants = Participants(session, list_participants(session.workload))
         await participants.set_up()
-        if (
-            session.stopping.is_set()
-        ):  # a crash in the first start was fatal, or this run only tries large values
+        # A crash in the first start may have been fatal. A control start and the trial of large values end here too.
+        if session.stopping.is_set():
             return
 
         # In each round, clients work while faults are injected. Then the cluster must recover, and sunder examines it.

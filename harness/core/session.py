@@ -76,6 +76,8 @@ class Session:
     """The errors of the harness, such as an exception in a workload. The database did not cause them."""
     fatal: list[Exception] = field(default_factory=list[Exception])
     """The error that has ended the run early, and those that followed it."""
+    failed_start: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set if the cluster has not come up after a crash in a first start."""
     processes: list[Processes] = field(default_factory=list[Processes])
     """What had happened to the nodes' processes when the run ended. Empty until then."""
 
@@ -209,6 +211,8 @@ class Session:
                 await self.world.start()
             except FailedStart as failure:
                 self.recorder.observe("absent", failure.absent)
+                self.failed_start.set()
+            if self.failed_start.is_set() or self.test.is_control_start:
                 self.stopping.set()
             self.cluster.controls.record(self.recorder)
             self.alarms.has_begun = True
@@ -268,6 +272,7 @@ class Session:
             errors=tuple(errors),
             raised=next(map(identify_error, self.fatal), None),
             is_partial=bool(self.fatal),
+            has_failed_start=self.failed_start.is_set(),
             mistake=next((str(each) for each in self.fatal if isinstance(each, UsageError)), ""),
             logs=world.logs(),
             environment={name: value for name, value in known.items() if value},

@@ -41,6 +41,8 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """Whether an error ended the run early. In this case, events that are missing in the history do not prove an error
     of the system.
     """
+    has_failed_start: bool = False
+    """Whether the cluster has not come up after a crash in a first start."""
     mistake: str = ""
     """The message of the UsageError that ended the run, if one did."""
     logs: dict[str, str] = {}

@@ -11,6 +11,7 @@ from sunder.checkers.verdict import Valid
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.history.history import History, Malformed
 from sunder.history.op import SETTLE
+from sunder.nemeses.schedule import read_value_limit
 
 Fact = tuple[str, str]
 """A short label, and a text."""
@@ -75,7 +76,7 @@ def list_scope(decision: Decision, history: History) -> Iterator[Fact]:
         with suppress(Malformed):
             yield (
                 "tested",
-                f"{met} of {len(decision.obligations)} obligations met{_count_faults(history)}",
+                f"{met} of {len(decision.obligations)} obligations met{_count_faults(history)}{_name_value_limit(history)}",
             )
     said = " ".join(each.text for each in decision.obligations)
     seen = [v for v in checks if v.anomalies and not v.judged and v.anomalies[0].message not in said]
@@ -86,6 +87,11 @@ def list_scope(decision: Decision, history: History) -> Iterator[Fact]:
         never = verdict.evidence.get("never")
         if verdict.checker in ("properties", "logs") and isinstance(never, list | tuple):
             yield "never", "; ".join(map(str, cast("Sequence[object]", never)))
+
+
+def _name_value_limit(history: History) -> str:
+    bytes_max = read_value_limit(history)
+    return f"; the limit for large values was {bytes_max:,} bytes" if bytes_max else ""
 
 
 def _count_faults(history: History) -> str:

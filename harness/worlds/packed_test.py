@@ -18,6 +18,9 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
 from sunder.nemeses.schedule import encode_schedule, load_schedule
 
+UNSAVED = "is_impatient", "tried_bytes_max", "trial_problem", "is_control_start"
+"""The fields of a test that `make_test` cannot restore."""
+
 
 class PackedTest(msgspec.Struct, frozen=True):
     """A test as plain data."""
@@ -27,6 +30,8 @@ class PackedTest(msgspec.Struct, frozen=True):
     lean: bool
     is_impatient: bool
     tried_bytes_max: int | None
+    trial_problem: str
+    is_control_start: bool
 
     def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:
         """Loads the plugins and then `classes`, and builds the test. Raises UsageError with `remedy` if a class is missing."""
@@ -39,13 +44,15 @@ class PackedTest(msgspec.Struct, frozen=True):
             raise UsageError(f"{mistake}. {remedy}") from None
         schedule = load_schedule(self.schedule) if self.schedule else None
         test = make_test(self.settings, schedule, lean=self.lean)
-        return label(replace(test, is_impatient=self.is_impatient, tried_bytes_max=self.tried_bytes_max))
+        return label(replace(test, **{name: getattr(self, name) for name in UNSAVED}))
 
 
 def pack(test: Test) -> PackedTest:
     """Leaves out the parts of a schedule that the controller does not read."""
     schedule = b"" if test.schedule is None else encode_schedule(strip_config(test.schedule))
-    return PackedTest(make_settings(test), schedule, test.lean, test.is_impatient, test.tried_bytes_max)
+    return PackedTest(
+        make_settings(test), schedule, test.lean, **{name: getattr(test, name) for name in UNSAVED}
+    )
 
 
 def move_inside(test: Test, inside: type[World], **more: Any) -> Test:

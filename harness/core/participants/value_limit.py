@@ -16,7 +16,7 @@ from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, Ask
-from sunder.history.op import Op
+from sunder.history.op import SHORT_VALUES, Op
 from sunder.nemeses.schedule import VALUE_LIMIT
 from sunder.workloads import large_values
 from sunder.workloads.canaries import FIRST
@@ -41,12 +41,15 @@ class ValueLimit(Participant):
         session, test = self.session, self.session.test
         if not test.lacks_value_limit:
             session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
+            if not test.value_bytes_max:
+                session.recorder.observe(SHORT_VALUES, test.trial_problem or "no size has passed their trial")
             return
         session.stopping.set()
         parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]
         for size in SIZES:
             for part in parts:
-                if not await _Trial(session, part, size).passes():
+                if problem := await _Trial(session, part, size).find_problem():
+                    session.recorder.observe(SHORT_VALUES, f"a trial with {size:,} bytes failed: {problem}")
                     return
             session.recorder.observe(VALUE_LIMIT, size // MARGIN)
 
@@ -59,20 +62,24 @@ class _Trial:
         self._numbers = (n for n in count(FIRST + size) if len(str(large_values.pad(n, size))) == size)
         """The numbers that are written with the full size."""
 
-    async def passes(self) -> bool:
-        """Whether each value was accepted in less than an election timeout, came back intact, and left all nodes running."""
+    async def find_problem(self) -> str:
+        """Returns "" if each value was accepted within an election timeout, came back intact, and left all nodes running."""
         cluster, world = self._session.cluster, self._session.world
         node, first = writers(cluster)[0], cluster.formation.first
         steps = [*self._list_steps()]
         for write, read, number, is_repeatable in steps:
             began_ns = world.now_ns()
             done = await self._perform(node, write)
-            if done.type != "ok" or world.now_ns() - began_ns > cluster.test.election_ns:
-                return False
+            if done.type != "ok":
+                return f"{write.f} did not succeed ({done.error})"
+            if world.now_ns() - began_ns > cluster.test.election_ns:
+                return f"{write.f} took longer than an election timeout"
             for reader in first.saw if first and first.saw and is_repeatable else [node]:
                 if not await self._returns(reader, read, number):
-                    return False
-        return bool(steps) and not await world.absent() and all(each.at_ns < 0 for each in world.list_exits())
+                    return f"{reader} did not return the value intact"
+        if await world.absent() or any(each.at_ns >= 0 for each in world.list_exits()):
+            return "a node exited or stopped answering"
+        return "" if steps else "the client has no operations on keys of sunder's choice"
 
     def _list_steps(self) -> Iterator[tuple[Ask, Ask, int, bool]]:
         """Yields a write, the read that must show its number, and whether every node must show it."""

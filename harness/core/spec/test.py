@@ -125,7 +125,7 @@ class Test:
     preload_mb: int = 0
     """The amount of data to write before the first operation."""
     large_values: bool = False
-    """Whether clients write some values as long text, up to a size that the database has taken in a trial."""
+    """Whether clients write some values as long text, up to the limit that the database declares, or that a trial finds."""
     outage_max_seconds: float | None = None
     """The maximum time for which a fault may leave all clients without service."""
     convergence_max_seconds: float | None = None
@@ -160,6 +160,10 @@ class Test:
     """The functions that earlier jobs of a campaign have reached. With them, the run records which others it reaches."""
     tried_bytes_max: int | None = None
     """The limit for large values that the trial has found."""
+    trial_problem: str = ""
+    """Why that limit is 0, if it is."""
+    is_control_start: bool = False
+    """Whether to start the cluster without the crashes in a first start, and then end the run."""
     name: str = ""
     """The name in the history. By default, it is made from the names of the database and the workload."""
     config: Mapping[str, Any] = field(default_factory=dict[str, Any])

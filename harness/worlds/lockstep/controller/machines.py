@@ -193,11 +193,14 @@ class SimulatedNodes(NodesWorld):
             victim, self._started_ns = self._last_crash
             await self._notice_early_exits()
             dead = [name for name, node in self._nodes.items() if node.pid and await node.stays_dead()]
-            node = self._nodes[victim]
-            late = f"{victim} did not become ready: {node.obstacle}; {await node.log_end()}"
-            raise FailedStart(
-                dict.fromkeys(dead, EXITED) or {victim: late if node.obstacle else str(problem)}
-            ) from None
+            late = {
+                name: f"{name} did not become ready: {node.obstacle}; {await node.log_end()}"
+                for name, node in self._nodes.items()
+                if node.obstacle
+            }
+            if victim in late:  # the others may be waiting for it
+                late = {victim: late[victim]}
+            raise FailedStart(dict.fromkeys(dead, EXITED) or late or {victim: str(problem)}) from None
         if self.schedule and (self.schedule.skipped_ticks or self.schedule.roles):
             supervisor.skip_draws(self.schedule.skipped_ticks, self.schedule.roles)
         if self.schedule and self.schedule.pins:

@@ -50,6 +50,14 @@ def test_a_node_that_cannot_finish_its_own_set_up_is_a_failure(tmp_path: Path) -
     assert "excluded_faults: {first-start: REASON}" in printed
 
 
+@pytest.mark.slow
+def test_a_crash_is_not_blamed_if_the_node_never_starts_anyway(tmp_path: Path) -> None:
+    words = prepare(tmp_path, "pass\n    sys.exit('unknown option')", "kill-in-first-start")
+    printed = run_sunder(tmp_path, words, 255)
+    assert "unknown option" in printed
+    assert "first start" not in printed
+
+
 @pytest.mark.nightly
 def test_a_node_that_hangs_is_a_failure_and_shrinks_to_one_crash(tmp_path: Path) -> None:
     crashes = "kill-in-first-start", "kill-in-first-start, skip: 50"

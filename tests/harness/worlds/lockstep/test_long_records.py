@@ -57,3 +57,9 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
     done = python("-m", "sunder", *words.split(), at=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     assert read_value_limit(read_journal(find_history(tmp_path / "runs/latest"))) == limit
+    said = (
+        f"large values was {limit:,} bytes"
+        if limit
+        else "large values, because a trial with 2,048 bytes failed: "
+    )
+    assert said in " ".join(done.stdout.split())
