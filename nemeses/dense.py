@@ -8,7 +8,7 @@ A job (harness/config/variation.py)
 Its rounds (this file)
     A *mixed* round injects some faults at random times. They overlap, and often aim at the leader or at the last victim.
     A *rotation* (rotation.py) keeps a changing minority away, and crashes the nodes that the majorities share.
-    The first round is mixed, and has the other families. A rotation follows, and then any family that it has left out.
+    The first round is mixed, and has the other families. The second is a rotation. Any family that is still unused comes next.
     After that, three rounds in four are rotations if the database has a leader, and else one in four. The run
     ends when its time is over, often with a crash of all nodes.
 
@@ -17,7 +17,7 @@ Time
     election timeout, and each order of magnitude is equally likely. Many steps wait for an acknowledged write instead.
 
 Maintenance (maintenance.py)
-    An operation begins after each such write. Half of the crashes and pauses are aimed at an operation on their node.
+    An operation begins after each write that a step has waited for. Half of the crashes and pauses are aimed at an operation on their node.
 
 Clients (harness/core/rounds/dense.py)
     Each request costs CPU, so they come only around the steps. Requests are in flight when a fault begins. A node that is
@@ -44,6 +44,7 @@ from sunder.nemeses.failpoint import (
     vary_error,
 )
 from sunder.nemeses.fault import Disruption, Settle, undo
+from sunder.nemeses.partition import deafen
 from sunder.nemeses.plan import CRASHES, Injections, Scope
 from sunder.nemeses.rotation import HARD_CRASHES, SEPARATIONS, WAITS, Rotation
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
@@ -102,6 +103,7 @@ class DenseInjections(Injections):
         self._election_ns, self._failover_ns = election_ns, failover_ns
         self._delays_ns = election_ns // 20, 3 * election_ns
         self._is_quiet = self._has_rotated = False
+        self._owes_deaf_leader = "deaf" in scope.half_alive_states and "partition" in families
 
     def plan_rounds(
         self, part: int, begin_ns: int, end_ns: int, interval_ns: int, *, is_last: bool
@@ -127,7 +129,7 @@ class DenseInjections(Injections):
         if away and not self._has_rotated:
             unused = tuple(each for each in unused if each not in CORE)
         self._is_quiet, is_usual = False, draw("kind") % RARE_EVERY != 0
-        if unused:
+        if unused or self._owes_deaf_leader:
             self._mix(shuffle_items(unused, draw, "order"), at_ns)
         elif away and (not self._has_rotated or is_usual == self._scope.leader):
             self._rotate(at_ns)
@@ -160,8 +162,7 @@ class DenseInjections(Injections):
 
     def _mix(self, families: Collection[str], at_ns: int) -> None:
         """Plans an injection of each family. They overlap if their locks allow that."""
-        if "slow-disk" in families:
-            at_ns = self._hang_leader(at_ns)
+        at_ns = self._weaken_leader(at_ns, has_slow_disk="slow-disk" in families)
         for place, name in enumerate(families):
             self.number += 1
             self._uses[name] += 1
@@ -220,17 +221,24 @@ class DenseInjections(Injections):
             return StopAtFailpoint(nodes, "", hold_ns, wait_ns, during)
         return fault
 
-    def _hang_leader(self, at_ns: int) -> int:
-        """Lets the leader's disk hang until the others serve, if they must. Returns when it has recovered.
+    def _weaken_leader(self, at_ns: int, *, has_slow_disk: bool) -> int:
+        """Lets the leader's disk hang, or makes it deaf once in a run, until the others serve. Returns when that is healed.
 
         It exists for leaders that keep sending heartbeats, although they can serve nobody (Valkey #3861).
         """
         scope = self._scope
-        if self._is_quiet or scope.protected or "hung-disk" not in scope.half_alive_states:
-            return at_ns
         self.number += 1
-        node = LEADER if scope.leader else choose(scope.nodes, self._draw, "hung", self.number)
-        fault = SlowFsync((node,), HANGS)
+        hit = (LEADER if scope.leader else choose(scope.nodes, self._draw, "half-alive", self.number),)
+        if (
+            has_slow_disk
+            and "hung-disk" in scope.half_alive_states
+            and not (self._is_quiet or scope.protected)
+        ):
+            fault = SlowFsync(hit, HANGS)
+        elif self._owes_deaf_leader:
+            fault, self._owes_deaf_leader = deafen(scope.of("partition", self._part), hit), False
+        else:
+            return at_ns
         self._add(
             [TimedFault(0, fault), TimedFault(1, undo(fault), awaits_write_ns=self._failover_ns)], at_ns
         )

@@ -49,7 +49,7 @@ def add_maintenance(
 ) -> list[TimedFault]:
     """Returns a plan with maintenance in the background, and just before half of the faults that stop a process or a thread.
 
-    A wait for a write takes no time in the plan, so the background leaves it out. Each is followed by an operation instead.
+    The plan has no time for a step's wait for a write, so no background operation falls into it. One comes after the write.
 
     `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
     between two operations in the background is a quarter to twice `unit_ns`.

@@ -138,10 +138,9 @@ class Rotation:
         if (family := choose(families, self.draw, "family", self._turn)) != "partition":
             return CRASHES.get(family, Pause)(nodes)
         everyone = self.scope.of(family, 0)
-        # Their last messages arrive, and the answers come after the others have moved on (`late-answer-confirms`). The
-        # first fault tests the failover, which need not work with a deaf leader.
-        if self._is("deaf", 2) and (self._turn or "deaf" in self.scope.half_alive_states):
-            return deafen(everyone, nodes, "hold" if self.scope.sees_calls and self._turn else "drop")
+        # Their last messages arrive, and the answers come after the others have moved on (`late-answer-confirms`).
+        if self._turn and self._is("deaf", 2):
+            return deafen(everyone, nodes, "hold" if self.scope.sees_calls else "drop")
         return Partition("isolate", block_links("isolate", everyone, nodes))
 
     def _crash(self, pivot: Nodes, activity: str) -> Disruption:

@@ -32,7 +32,7 @@ MILD = CRASHED_START, UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
 """The traits that a job can lose without losing a family of faults, the mildest first."""
 
 SEPARATION = " or ".join(SEPARATIONS)
-"""Most jobs have one of these families, and either often does the same harm."""
+"""Either of these families often does the same harm, so jobs avoid them together."""
 
 KNOWN_SHARE_MAX, KNOWN_SHARE_HIGH = 0.1, 0.15
 """Below the first share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends.

@@ -149,8 +149,9 @@ def test_faults_at_failpoints_take_each_of_their_forms_outside_rotations() -> No
     assert min(each.hold_ns for each in select(StopAtFailpoint)) > STOP_HOLD_NS_MIN
 
 
-def test_the_disk_of_the_leader_hangs_in_the_very_first_round() -> None:
-    assert plan(half_alive_states=("hung-disk",))[0].fault == SlowFsync(("leader",), HANGS)
+def test_the_first_rounds_test_the_failover_from_a_leader_that_hangs_or_is_deaf() -> None:
+    hung, deaf, *later = list_failover_tests(plan(half_alive_states=("deaf", "hung-disk")))
+    assert hung == SlowFsync(("leader",), HANGS) and deaf.shape == "one-way" and deaf not in later
 
 
 def test_a_rotation_prefers_living_nodes_and_then_crashes_that_need_no_wait() -> None:

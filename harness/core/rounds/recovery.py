@@ -31,7 +31,7 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, li
     parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
     comparison = Comparison(session, stopwatch)
     if parts:
-        keys = [(part, key) for part in parts for key in _choose_keys(part)]
+        keys = [(part, key) for part in parts for key in _choose_keys(part, must_agree=comparison.must_agree)]
         comparison = await _compare_keys(session, stopwatch, keys)
     elif stopwatch and session.test.observes and session.inspector.sees_differences:
         comparison = InspectedComparison(session, stopwatch, is_loaded=False, is_last=True)
@@ -54,13 +54,12 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, li
     return late_keys
 
 
-def _choose_keys(part: Session) -> list[str]:
-    """Returns the keys to compare. A linearizable read needs no waiting, and the final reads then show any difference."""
+def _choose_keys(part: Session, *, must_agree: bool) -> list[str]:
+    """Returns the keys to compare. A few will do if that only measures the time, and the final reads need not wait."""
     keys = [*dict.fromkeys([*part.list_final_keys(), *part.keys.list_retired()[:RETIRED_KEYS_MAX]])]
-    is_linearizable = (
-        Checks.of(part.database).guarantees_by_checker(part.workload).get("linearizability") is True
-    )
-    return keys[-QUICK_KEYS_MAX:] if is_linearizable and not part.test.pace.is_thorough else keys
+    guarantees = Checks.of(part.database).guarantees_by_checker(part.workload)
+    needs_all = must_agree or part.test.pace.is_thorough or guarantees.get("linearizability") is not True
+    return keys if needs_all else keys[-QUICK_KEYS_MAX:]
 
 
 async def _compare_keys(

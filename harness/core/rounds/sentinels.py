@@ -70,9 +70,8 @@ class _Sentinels:
             op.key for op in self._session.recorder.latest_served.values()
         )
         has_enough = len(self._acknowledged) >= ACKNOWLEDGED or len(self._tried) >= ATTEMPTS_MAX
-        if not (
-            has_enough or self._session.test.pace.is_thorough
-        ):  # each sentinel costs a final read on every node
+        # Each sentinel costs a final read on every node, so a dense run waits for the answers before it tries more.
+        if not (has_enough or self._session.test.pace.is_thorough):
             running = self._tried.intersection(op.key for op in self._session.recorder.list_running())
             has_enough = len(running | self._acknowledged) > ACKNOWLEDGED
         if (

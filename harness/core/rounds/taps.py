@@ -25,6 +25,7 @@ class Taps:
         self._session, self._wake, self._tap = session, wake, cast(Tap, session.world)
         self._knockers: list[asyncio.Task[None]] = []
         self._span_ns = session.test.election_ns // 8
+        """How long knocks go on. An election that succeeds takes far less than its timeout."""
 
     def count_messages(self, nodes: Sequence[str], count: int, limit_ns: int) -> asyncio.Task[Link | None]:
         """Returns a task for `Tap.await_message`."""
@@ -49,9 +50,8 @@ class Taps:
         """Knocks at the next node that sends a message. If the leader is away, it has just begun an election."""
 
         async def await_sender() -> None:
-            await self._session.world.sleep(
-                self._span_ns
-            )  # a node that has just returned first gets old messages
+            # A node that has just returned first gets old messages.
+            await self._session.world.sleep(self._span_ns)
             limit_ns = 2 * self._session.test.election_ns
             if link := await self._tap.await_message(bursts.list_present(), 1, limit_ns):
                 self._knock(bursts, link[0])
