@@ -43,8 +43,8 @@ from sunder.nemeses.failpoint import (
     StopAtFailpoint,
     vary_error,
 )
-from sunder.nemeses.fault import Disruption, Settle, undo
-from sunder.nemeses.partition import deafen
+from sunder.nemeses.fault import Disruption, Partition, Settle, Wipe, undo
+from sunder.nemeses.partition import block_links, deafen
 from sunder.nemeses.plan import CRASHES, Injections, Scope
 from sunder.nemeses.rotation import HARD_CRASHES, SEPARATIONS, WAITS, Rotation
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
@@ -166,11 +166,14 @@ class DenseInjections(Injections):
         for place, name in enumerate(families):
             self.number += 1
             self._uses[name] += 1
-            locks = self._locks(name)
+            is_cornered = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
+            locks = self._locks(name) | ({"partition"} if is_cornered else set[str]())
             at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks))
             at_ns += self._span(GAP, "gap") if place else 0
             length_ns = self._span(LENGTH, "length")
-            steps = self._inject(name, length_ns, is_first=not place)
+            steps = (
+                self._corner(length_ns) if is_cornered else self._inject(name, length_ns, is_first=not place)
+            )
             self._add(steps, at_ns)
             busy_ns = length_ns if name == "membership" else steps[-1].time
             self._free_ns |= dict.fromkeys(locks, at_ns + busy_ns)
@@ -243,6 +246,23 @@ class DenseInjections(Injections):
             [TimedFault(0, fault), TimedFault(1, undo(fault), awaits_write_ns=self._failover_ns)], at_ns
         )
         return at_ns + 2
+
+    def _corner(self, length_ns: int) -> list[TimedFault]:
+        """Cuts off as many nodes as may lose their data, sends them writes, and wipes them.
+
+        They are too few to acknowledge a write. If they do so anyway, a later repair would hide that, but now it is lost.
+        """
+        scope = self._scope
+        nodes = shuffle_items(scope.of("wipe", self._part), self._draw, "cornered-nodes", self.number)
+        wipe = Wipe(tuple(sorted(nodes[: (len(scope.nodes) - 1) // 2])))
+        cut = Partition("isolate", block_links("isolate", scope.of("partition", self._part), wipe.nodes))
+        heal_ns = length_ns + self._span(GAP, "down")
+        return [
+            TimedFault(0, cut),
+            TimedFault(length_ns, wipe, awaits_write_ns=self._patience_ns),
+            TimedFault(heal_ns, undo(cut)),
+            TimedFault(heal_ns + 1, undo(wipe)),
+        ]
 
     def _span(self, limits: tuple[float, float], purpose: str) -> int:
         low_ns, high_ns = (int(each * self._election_ns) for each in limits)

@@ -239,6 +239,17 @@ def test_a_mixed_round_aims_at_the_leader_at_the_last_victim_or_at_any_node(lead
     assert hit == {(each,) for each in (*THREE, VICTIM, LEADER if leader else LAST)}
 
 
+@pytest.mark.parametrize("size", [4, 5])
+def test_a_cornered_minority_gets_writes_before_it_is_wiped(size: int) -> None:
+    injections = list_injections(plan(["wipe", "partition"], Scope(nodes=FIVE[:size]), dense=True))
+    corners = [each for each in injections if isinstance(each[1].fault, f.Wipe)]
+    for cut, wipe, *heals in corners:
+        assert sorted(list_victims(cut.fault)) == [*wipe.fault.nodes]
+        assert len(wipe.fault.nodes) == (size - 1) // 2
+        assert [type(each.fault) for each in heals] == [f.HealPartition, f.Restart]
+    assert any(each[1].awaits_write_ns for each in corners)
+
+
 def test_a_rollback_waits_until_there_is_a_write_to_undo() -> None:
     injections = list_injections(plan(["rollback"], Scope(nodes=FIVE), dense=True))
     assert {(type(each[1].fault), each[1].awaits_write_ns) for each in injections} == {
