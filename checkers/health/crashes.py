@@ -13,7 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee
 from sunder.checkers.health import departures, logs, stops
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Cover, Excuses
-from sunder.checkers.health.steps import INJECTION, list_nodes, seen_after
+from sunder.checkers.health.steps import INJECTION, is_in_first_start, list_nodes, seen_after
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import is_partial, list_exits, read_observation, select_records
 from sunder.checkers.scope import Scope
@@ -53,8 +53,7 @@ from sunder.history.cluster_state import (
 )
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
-from sunder.nemeses.fault import FAULTS
-from sunder.nemeses.first_start import FIRST_START, FirstStartFault
+from sunder.nemeses.first_start import FIRST_START
 from sunder.nemeses.harm import Harm
 
 FATAL_SIGNALS = {
@@ -322,7 +321,7 @@ class _Node:
 def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anomaly]:
     """If the run never began after a crash in a first start, adds this to the crashes. If no node has exited, it is a hang."""
     faults = timeline_of(history).faults
-    if history.phases or not faults or not issubclass(FAULTS.get(faults[-1].f, object), FirstStartFault):
+    if history.phases or not faults or not is_in_first_start(faults[-1]):
         return crashes
     fault, found = faults[-1], [*crashes]
     for probe in () if crashes else history.select_observations("absent"):

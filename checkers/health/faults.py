@@ -21,6 +21,7 @@ from sunder.checkers.health.steps import (
     evidence,
     family_of,
     find_injection,
+    is_in_first_start,
     list_links,
     list_nodes,
     list_snapshots,
@@ -57,7 +58,6 @@ from sunder.nemeses.fault import (
     spares_processes,
     tag_of,
 )
-from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.harm import WHOLE_DISK, Harm
 
 UNCHANGED = "nothing changed"
@@ -114,9 +114,7 @@ class Faults(Checker):
                 seen["fired"] = seen.get("fired", 0) + (fired or 0)
             if op.invoke.meta.get("heal") or op.parent is not None:
                 continue  # part of the recovery, not a fault that the user requested
-            if issubclass(FAULTS.get(op.f, object), FirstStartFault) and not history.header.config.get(
-                "faults"
-            ):
+            if is_in_first_start(op) and not history.header.config.get("faults"):
                 continue  # it does not show that the random faults of its family work under load
             seen["requested"] += 1
             why = idle.get(op.index)

@@ -5,6 +5,8 @@ from typing import Any, NamedTuple, cast
 
 from sunder.history.cluster_state import ClusterState, read_state
 from sunder.history.history import History, Operation
+from sunder.nemeses.fault import FAULTS
+from sunder.nemeses.first_start import FirstStartFault
 
 Subject = str | int
 """The name of a node, or the number of a client."""
@@ -68,6 +70,11 @@ def list_subjects(step: Operation) -> list[Subject] | None:
     if not named and "nodes" not in description(step):
         return None
     return [*dict.fromkeys(each for each in named if isinstance(each, Subject))]
+
+
+def is_in_first_start(op: Operation) -> bool:
+    """Whether a fault has hit a node before the cluster had formed."""
+    return issubclass(FAULTS.get(op.f, object), FirstStartFault)
 
 
 def family_of(fault: Operation) -> str:

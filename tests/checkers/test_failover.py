@@ -57,6 +57,10 @@ def pair(process: str, f: str, value: Any, time: int) -> list[Op]:
     return [Op(process, each, f, value=value, time=time) for each in ("invoke", "ok")]
 
 
+def test_a_crash_in_the_first_start_leaves_the_cluster_settled_for_the_first_fault() -> None:
+    assert judge(HUNG, BOTH, before=pair("nemesis", "kill-in-first-start", {"nodes": ["n2"]}, 0))
+
+
 @pytest.mark.parametrize(("fault", "state"), [(DEAF, "deaf"), (HUNG, "hung-disk")])
 def test_a_half_alive_node_counts_as_away_and_the_message_says_how_to_declare_less(
     fault: Any, state: str
