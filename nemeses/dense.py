@@ -2,22 +2,23 @@
 
 A job (harness/config/variation.py)
     The seed chooses the sizes and the options. Each job has the five families of CORE, maintenance, and a few other families.
-    Only the choice of these is balanced: those come first that have had the fewest effects in the campaign. In the simulator,
+    Only the choice of these is balanced: those come first that have had an effect in the fewest jobs so far. In the simulator,
     jobs are so cheap that each gets only one separation and one crash, and the seed alone chooses.
 
 Its rounds (this file)
     A *mixed* round injects some faults at random times. They overlap, and often aim at the leader or at the last victim.
     A *rotation* (rotation.py) keeps a changing minority away, and crashes the nodes that the majorities share.
-    The first round is mixed, and has the other families. The second is a rotation. Any family that is still unused comes next.
-    After that, three rounds in four are rotations if the database has a leader, and else one in four. The run
-    ends when its time is over, often with a crash of all nodes.
+    The first round is mixed, and has the other families. The second is a rotation. Families that are still unused come next.
+    After that, three rounds in four are rotations if the database has a leader, and else one in four. The run ends when its
+    time is over, often with a crash of all nodes.
 
 Time
     A bug needs a few events in the right order, and nobody knows how far apart. So all times are multiples of the database's
     election timeout, and each order of magnitude is equally likely. Many steps wait for an acknowledged write instead.
 
 Maintenance (maintenance.py)
-    An operation begins after each write that a step has waited for. Half of the crashes and pauses are aimed at an operation on their node.
+    An operation begins after each write that a step has waited for. Half of the crashes and pauses are aimed at an operation
+    on their node.
 
 Clients (harness/core/rounds/dense.py)
     Each request costs CPU, so they come only around the steps. Requests are in flight when a fault begins. A node that is
@@ -120,11 +121,8 @@ class DenseInjections(Injections):
         return self._events
 
     def _plan_round(self, at_ns: int) -> None:
-        draw, families, away = (
-            partial(self._draw, "round", self._burst),
-            self._list_families(),
-            self._list_away(),
-        )
+        draw = partial(self._draw, "round", self._burst)
+        families, away = self._list_families(), self._list_away()
         unused = tuple(each for each in families if not self._uses[each])
         if away and not self._has_rotated:
             unused = tuple(each for each in unused if each not in CORE)

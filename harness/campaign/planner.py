@@ -53,9 +53,9 @@ class Planner:
         `failpoints` says how often earlier campaigns have hit each.
         """
         self.plan, self.configurations = plan, plan.labelled
-        self._hits = {FAULT: Counter[str](), FAILPOINT: failpoints}
-        self._tries = Counter[str]()
-        """How many jobs have had each family."""
+        self._failpoints = failpoints
+        self._uses = Counter[str]()
+        """How many jobs have had each family. Those in which it had an effect count twice."""
         self._recent = defaultdict[str, deque[Outcome]](lambda: deque(maxlen=RECENT_JOBS))
         self._symptoms = defaultdict[str, set[str]](set)
         self._reached = defaultdict[str, set[str]](set)
@@ -129,9 +129,10 @@ class Planner:
         self._seconds[label] += outcome.seconds
         self.longest_seconds = max(self.longest_seconds, outcome.seconds)
         self._recent[s.system].append(outcome)
-        self._tries.update(s.nemesis)
-        for kind, hits in self._hits.items():
-            hits.update(outcome.coverage.get(kind, {}))
+        self._uses.update(
+            [*s.nemesis, *(name for name, hits in outcome.coverage.get(FAULT, {}).items() if hits)]
+        )
+        self._failpoints.update(outcome.coverage.get(FAILPOINT, {}))
         if outcome.verdict is Valid.INVALID:
             self._symptoms[s.system].update(failure.symptom for failure, _ in outcome.failures)
         if outcome.verdict is Valid.VALID and outcome.functions:
@@ -205,19 +206,15 @@ class Planner:
         )
 
     def _count_uses(self, s: Settings, suspects: Collection[str]) -> Counter[str]:
-        """Counts the proved effects of each family. The simulator has enough jobs to leave the families to the seed.
-
-        Each job that has tried a family counts too, so that a useless one cannot spoil all jobs. Suspects come last.
-        """
+        """Suspects come last. The simulator has enough jobs to leave the families to the seed."""
         if not s.vary or find_world(s.world).simulated:
             return Counter()
-        uses = self._hits[FAULT] + self._tries
-        return uses + Counter(dict.fromkeys(suspects, 1 + uses.total()))
+        return self._uses + Counter(dict.fromkeys(suspects, 1 + self._uses.total()))
 
     def _prefer_new_failpoints(self, s: Settings) -> Settings:
         if FAILPOINT not in s.nemesis or s.failpoints or not self.plan.shares:
             return s
-        hits, draw = self._hits[FAILPOINT], Draws(s.seed or 0, "points")
+        hits, draw = self._failpoints, Draws(s.seed or 0, "points")
         order = sorted(hits, key=lambda name: draw(name) * (1 + hits[name]) ** 2)
         return replace(s, failpoints=tuple(map(Phrase, order[:FAILPOINTS_MAX])) or None)
 

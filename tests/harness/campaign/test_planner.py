@@ -89,7 +89,8 @@ def test_each_job_has_the_core_families_and_those_that_have_had_the_fewest_effec
     jobs = [each.settings for each in search(answer, "lockstep", nemesis="all", vary="all")]
     assert all({*each.nemesis} >= {*CORE} for each in jobs if each.nodes > 1)
     assert {name for each in jobs[:9] for name in each.nemesis} >= {*list_families(jobs[0])}
-    assert all("disk-full" in each.nemesis for each in jobs[-3:])
+    counts = Counter(name for each in jobs for name in each.nemesis if name not in CORE)
+    assert counts["disk-full"] > counts["clock"]
 
 
 def test_errors_of_the_first_jobs_do_not_cost_all_later_ones_their_core_families() -> None:
