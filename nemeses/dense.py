@@ -8,9 +8,9 @@ A job (harness/config/variation.py)
 Its rounds (this file)
     A *mixed* round injects some faults at random times. They overlap, and often aim at the leader or at the last victim.
     A *rotation* (rotation.py) keeps a changing minority away, and crashes the nodes that the majorities share.
-    The first round is mixed, and has the other families. The second is a rotation. Families that are still unused come next.
-    After that, three rounds in four are rotations if the database has a leader, and else one in four. The run ends when its
-    time is over, often with a crash of all nodes.
+    The first round is mixed, and has a failpoint and the other families. The second is a rotation. Families that are still
+    unused come next. After that, three rounds in four are rotations if the database has a leader, and else one in four.
+    The run ends when its time is over, often with a crash of all nodes.
 
 Time
     A bug needs a few events in the right order, and nobody knows how far apart. So all times are multiples of the database's
@@ -58,7 +58,8 @@ RARE_EVERY = 4
 """One round in so many is of the rarer kind, and one mixed round in so many is quiet: clients rest during its faults."""
 
 INJECTIONS = (1, 4)
-"""The limits for the number of injections in a mixed round. A partition comes first, because all others can overlap it."""
+"""The limits for the number of random injections in a mixed round. A partition comes before them, because all can overlap it.
+So does a failpoint, because a rotation has no time to learn functions, and lets no node outlive a file error."""
 
 GAP, LENGTH = (0.001, 1), (0.005, 4)
 """The limits for the time between two injections, and for the length of a fault."""
@@ -125,7 +126,7 @@ class DenseInjections(Injections):
         families, away = self._list_families(), self._list_away()
         unused = tuple(each for each in families if not self._uses[each])
         if away and not self._has_rotated:
-            unused = tuple(each for each in unused if each not in CORE)
+            unused = tuple(each for each in unused if each not in (*SEPARATIONS, *HARD_CRASHES))
         self._is_quiet, is_usual = False, draw("kind") % RARE_EVERY != 0
         if unused or self._owes_deaf_leader:
             self._mix(shuffle_items(unused, draw, "order"), at_ns)
@@ -135,7 +136,7 @@ class DenseInjections(Injections):
             self._is_quiet = not draw("quiet") % RARE_EVERY
             count = between(*INJECTIONS, draw, "injections")
             drawn = [choose(families, draw, "family", each) for each in range(count)]
-            self._mix(["partition", *drawn] if "partition" in families else drawn, at_ns)
+            self._mix([*(each for each in ("partition", "failpoint") if each in families), *drawn], at_ns)
 
     def _rotate(self, at_ns: int) -> None:
         self.number += 1

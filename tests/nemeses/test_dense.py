@@ -82,7 +82,7 @@ def list_rounds(steps: list[TimedFault]) -> list[tuple[bool, set[str]]]:
 
 def test_the_other_families_come_first_then_a_rotation_and_then_what_it_has_left_out() -> None:
     first, second, third, *later = list_rounds(plan("pause", "power"))
-    assert first == (False, {"slow-disk", "disk-full"}) and second[0]
+    assert first == (False, {"slow-disk", "disk-full", "failpoint"}) and second[0]
     assert second[1] | third[1] >= {*CORE}
     assert 0.65 < sum(is_rotation for is_rotation, _ in later) / len(later) < 0.85
 
