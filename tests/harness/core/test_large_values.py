@@ -147,7 +147,7 @@ def test_a_test_that_cannot_have_large_values_says_why() -> None:
         (Short, {}, 0),
     ],
 )
-def test_one_job_in_eight_has_large_values_unless_they_are_turned_off(
+def test_one_job_in_five_has_large_values_unless_they_are_turned_off(
     database: type[sunder.Database], chosen: dict[str, Any], count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(DATABASES, database.name, database)
@@ -160,5 +160,5 @@ def test_one_job_in_eight_has_large_values_unless_they_are_turned_off(
         **chosen,
     }
     assert (
-        sum(bool(draw_settings(resolve({**asked, "seed": seed})).large_values) for seed in range(8)) == count
+        sum(bool(draw_settings(resolve({**asked, "seed": seed})).large_values) for seed in range(5)) == count
     )

@@ -96,14 +96,14 @@ class Excluding(Plain):
 
 
 @pytest.mark.parametrize(("database", "count"), [(Plain, 1), (Excluding, 0)])
-def test_one_job_in_four_has_a_crashed_start_unless_it_is_excluded_or_a_suspect(
+def test_one_job_in_five_has_a_crashed_start_unless_it_is_excluded_or_a_suspect(
     database: type[sunder.Database], count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(DATABASES, database.name, database)
     asked = resolve(
         {"system": database.name, "world": "lockstep", "dense": True, "vary": "all", "nemesis": "kill"}
     )
-    jobs = [draw_settings(replace(asked, seed=seed)) for seed in range(4)]
+    jobs = [draw_settings(replace(asked, seed=seed)) for seed in range(5)]
     assert sum(bool(each.crashed_start) for each in jobs) == count
     assert not any(
         remedies.apply_mild_remedies(asked, each, [remedies.CRASHED_START]).crashed_start for each in jobs
