@@ -50,6 +50,12 @@ def test_a_second_run_of_a_seed_costs_time_but_adds_no_hits(tmp_path: Path) -> N
     assert [*read_samples(tmp_path, began, 25)] == [Sample(18, {"follower-acks-early": 1}), Sample(7, {})]
 
 
+def test_a_trial_before_a_job_does_not_hide_its_hits(tmp_path: Path) -> None:
+    (tmp_path / "1-7").write_text(COMMITTED)
+    (tmp_path / "2-7").write_text(COMMITTED + lose_power(5000, then_votes=3))
+    assert [*read_samples(tmp_path, {"1-7": 1.0, "2-7": 3.0}, 20)] == [Sample(20, {"follower-acks-early": 1})]
+
+
 def test_a_rare_canary_counts_as_much_as_a_frequent_one() -> None:
     def measure(**hits: int) -> float:
         return compute_yield([Sample(60, hits)], ["rare", "frequent"])

@@ -321,14 +321,16 @@ def count_hits(lines: Iterable[str]) -> Counter[str]:
 def read_samples(folder: Path, began: Mapping[str, float], cpu_seconds: float) -> Iterator[Sample]:
     """Yields a sample for each seed. Together, they have all `cpu_seconds` of the campaign.
 
-    `began` has the CPU seconds at the beginning of each ledger. A second run of a seed costs time, but adds no hits.
+    `began` has the CPU seconds at the beginning of each ledger. Only the longest ledger of a seed has its hits. The others are
+    second runs, or short trials before the job, such as that of large values. They only cost time.
     """
     names, runs = sorted(began), defaultdict[str, list[tuple[str, float]]](list)
     times = [0, *(began[each] for each in names[1:]), cpu_seconds]
     for name, (start, end) in zip(names, pairwise(times), strict=False):
         runs[name.partition("-")[2]].append((name, end - start))
     for same_seed in runs.values():
-        *lines, _unfinished = (folder / same_seed[0][0]).read_text().split("\n")
+        text = max(((folder / name).read_text() for name, _ in same_seed), key=len)
+        *lines, _unfinished = text.split("\n")
         yield Sample(sum(seconds for _, seconds in same_seed), count_hits(lines))
 
 
