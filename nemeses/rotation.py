@@ -57,6 +57,9 @@ AT_ONCE = 0.0001
 ARRIVAL = 0.02
 """The time for a pivot's last acknowledgements to cross a clogged link, before and after its crash."""
 
+CATCH_UP = 0.125
+"""The time in which a node that has returned exchanges its old messages."""
+
 COUNTED_EVERY, MESSAGES = 3, (1, 16)
 """One rotation of three nodes in so many counts messages, and each of its turns comes at one between these limits."""
 
@@ -105,11 +108,16 @@ class Rotation:
         for _ in range(max(TURNS)):
             self._turn += 1
             earlier, count = away, log_uniform(*MESSAGES, self.draw, "messages", self._turn)
+            if self._is(
+                "after-catch-up", 2
+            ):  # the count then begins with the next election (`late-vote-counts`)
+                self._gap = CATCH_UP
             self._add(away := self._take_away((SENDER,)), awaits_messages=count)
             # A power loss would wait for a write, and miss the message.
-            crashes = [Kill((RECEIVER,))] if "kill" in self.families and self._is("crash", 2) else []
-            for each in (*crashes, *_list_heals(earlier, away), *map(undo, crashes)):
-                self._add(each)
+            crash = Kill((RECEIVER,)) if "kill" in self.families and self._is("crash", 2) else None
+            if crash:
+                self._add(crash)
+            self._end_turn(earlier, away, crash)
         self._awaits_ns = self.patience_ns
         self._add(undo(away))
         return self._steps
@@ -126,9 +134,21 @@ class Rotation:
             self._recovered = () if not is_twice else (LEADER,) if self.scope.leader else pivot
         # If the pivot has led, this target stands for the nodes that were spared longest.
         self._add(away := self._take_away(self._pick_minority()))
-        for heal in (*_list_heals(earlier, away), *([undo(crash)] if crash else [])):
-            self._add(heal)
+        self._end_turn(earlier, away, crash)
         return away
+
+    def _end_turn(self, earlier: Disruption, later: Disruption, crash: Disruption | None) -> None:
+        """Heals the earlier fault and the crash, in either order.
+
+        If the pivot is back first, it answers the first messages of the nodes that return (`vote-not-saved`).
+        """
+        if crash and self._is("pivot-first", 2):
+            self._add(undo(crash))
+            self._gap, crash = ARRIVAL, None
+        if not (isinstance(earlier, Partition) and isinstance(later, Partition)):  # one replaces the other
+            self._add(undo(earlier))
+        if crash:
+            self._add(undo(crash))
 
     def _take_away(self, nodes: Nodes) -> Disruption:
         """After the first fault, leaves the nodes alive if possible, so that they go on in their old roles."""
@@ -192,8 +212,3 @@ class Rotation:
 
     def _is(self, purpose: str, every: int) -> bool:
         return self.draw(purpose, self._turn) % every == 0
-
-
-def _list_heals(earlier: Disruption, later: Disruption) -> list[Action]:
-    """Returns what ends the earlier fault. A partition replaces another one by itself."""
-    return [] if isinstance(earlier, Partition) and isinstance(later, Partition) else [undo(earlier)]

@@ -27,9 +27,8 @@ ELECTIONS = 40
 """The length of a job, in election timeouts. A longer one spends less on its start, and a shorter one lets the campaign try
 more settings."""
 
-SHORT_BUDGET_ATTEMPTS = 60
-"""If the budget has room for this many short runs, jobs in simulated time are twice as long. Otherwise, those of workloads
-with small shares are down to half as long, because their first jobs alone would use up the budget."""
+JOBS_WANTED = 12
+"""Jobs in simulated time are between half and twice that length, so that each workload gets about this many, or more."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
@@ -59,7 +58,8 @@ def make_plan(
     """
     configuration.must_exist("system", system)
     budget = budget or BUDGET
-    core_seconds = config.budget_of(budget) * count_cores()
+    budget_seconds = config.budget_of(budget)
+    core_seconds = budget_seconds * count_cores()
     # A project may simulate time by default. Its campaign still needs the real world.
     real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
     implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
@@ -78,8 +78,7 @@ def make_plan(
             tell(
                 f"most jobs run {main.where}, and a tenth of the time goes to jobs {real.where}, for the real kernel and its TCP"
             )
-    largest = max(share for _, share in shares)
-    parts = [_write_part(each, header.get("defaults", {}), budget, share / largest) for each, share in shares]
+    parts = [_write_part(each, header.get("defaults", {}), share * budget_seconds) for each, share in shares]
     defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
@@ -158,27 +157,27 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
     return [(each, share * WORKLOADS[each.workload].campaign_weight / total) for each in configurations]
 
 
-def _write_part(settings: Settings, chosen: Mapping[str, Any], budget: str, weight: float) -> dict[str, Any]:
+def _write_part(settings: Settings, chosen: Mapping[str, Any], share_seconds: float) -> dict[str, Any]:
     """Returns a part of a campaign file. The user's `chosen` settings stay."""
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
-    seconds = _plan_seconds(settings, config.budget_of(budget), weight)
+    seconds = _plan_seconds(settings, share_seconds)
     own = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
     defaults = {key: value for key, value in own.items() if key not in chosen}
     return {"workloads": settings.workload, "worlds": settings.world, "defaults": defaults}
 
 
-def _plan_seconds(settings: Settings, budget_seconds: float = math.inf, weight: float = 1) -> float:
+def _plan_seconds(settings: Settings, share_seconds: float = math.inf) -> float:
     """Returns the length of a job. In real time, a job mostly waits. In simulated time, it pays for each call.
 
-    `weight` is its share of the time, divided by the largest share.
+    `share_seconds` is its workload's part of the budget.
     """
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9
     if not test.world.deterministic:
         return ELECTIONS * election_seconds
     seconds = ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds
-    is_short = budget_seconds < SHORT_BUDGET_ATTEMPTS * test.world.attempt_seconds
-    return seconds * max(weight, 0.5) if is_short else 2 * seconds
+    factor = share_seconds / (JOBS_WANTED * test.world.attempt_seconds)
+    return round(seconds * min(max(factor, 0.5), 2), 3)
 
 
 def _is_heavy(settings: Settings) -> bool:

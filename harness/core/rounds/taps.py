@@ -13,6 +13,7 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.running_world import Tap
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import choose
+from sunder.nemeses.rotation import CATCH_UP
 
 
 class Taps:
@@ -50,10 +51,9 @@ class Taps:
         """Knocks at the next node that sends a message. If the leader is away, it has just begun an election."""
 
         async def await_sender() -> None:
-            # A node that has just returned first gets old messages.
-            await self._session.world.sleep(self._span_ns)
-            limit_ns = 2 * self._session.test.election_ns
-            if link := await self._tap.await_message(bursts.list_present(), 1, limit_ns):
+            election_ns = self._session.test.election_ns
+            await self._session.world.sleep(int(CATCH_UP * election_ns))
+            if link := await self._tap.await_message(bursts.list_present(), 1, 2 * election_ns):
                 self._knock(bursts, link[0])
 
         if self._session.test.world.sees_calls:
