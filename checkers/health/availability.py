@@ -20,7 +20,7 @@ from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import explain_lateness
 from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.operations import PLAIN_READS, kind_of
-from sunder.checkers.health.steps import description, find_injection, seen_after
+from sunder.checkers.health.steps import description, find_injection, is_in_first_start, seen_after
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -39,6 +39,7 @@ from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SHORT_VALUES, Header, is_auditor
 from sunder.nemeses.harm import LOSES_DATA, Harm
+from sunder.nemeses.schedule import read_value_limit
 
 NO_PHASE = "run"
 """The phase of all events that come before the first named phase."""
@@ -278,6 +279,7 @@ def lacks_more_than_successes(history: History) -> bool:
 
 def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str]) -> list[str]:
     standbys = list_standbys(history)  # the checker `formation` names these
+    large = "larger" if read_value_limit(history) else "large"
     return [
         *(f"the data of {node}, which did not serve clients again after the last fault" for node in absent),
         *(
@@ -287,8 +289,16 @@ def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str
         ),
         *_name_refusing_nodes(history, standbys),
         *(f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)),
-        *(f"large values, because {op.value}" for op in history.select_observations(SHORT_VALUES)),
+        *(f"{large} values, because {op.value}" for op in history.select_observations(SHORT_VALUES)),
+        *_name_missed_first_start(history),
     ]
+
+
+def _name_missed_first_start(history: History) -> list[str]:
+    crashes = [op for op in history.nemesis if is_in_first_start(op)]
+    if not crashes or any(op.type == "ok" for op in crashes):
+        return []
+    return [f"a crash in the first start, because {crashes[0].error}"]
 
 
 def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[str]:

@@ -115,11 +115,11 @@ def _try_large_values(test: Test) -> Test:
     )
     recorded = _record_in_world(calm, None, None, None)
     history = read_journal(recorded.journal)
-    if bytes_max := read_value_limit(history):
-        return replace(test, tried_bytes_max=bytes_max)
     problems = [op.value for op in history.select_observations(SHORT_VALUES)]
     problems += [f"their trial ended with {each.strip().splitlines()[-1]}" for each in recorded.errors]
-    return replace(test, tried_bytes_max=0, trial_problem=next(iter(problems), ""))
+    return replace(
+        test, tried_bytes_max=read_value_limit(history) or 0, trial_problem=next(iter(problems), "")
+    )
 
 
 def _watch_rounds() -> Callable[[Progress], None]:

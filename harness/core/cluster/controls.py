@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
 
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, make_key, writers
 from sunder.harness.core.spec.guarantees import Checks
@@ -60,9 +60,19 @@ def list_signals(cluster: RunningCluster) -> list[Signal]:
 
 
 async def prove_clients(cluster: RunningCluster) -> None:
-    """Raises UsageError if a value does not pass from node to node, or from client to client."""
-    formed, controls = cluster.formation.first, cluster.controls
-    if formed is None or formed.unanswered or formed.exited or not are_wanted(cluster):
+    """Raises UsageError if a value does not pass from node to node, or from client to client.
+
+    A crash in a first start may be to blame if a node has not joined. That is a NodeProblem, like any failed start.
+    """
+    formed, controls, test = cluster.formation.first, cluster.controls, cluster.test
+    if formed is None or not are_wanted(cluster):
+        return
+    if formed.outsiders and test.first_crashes:
+        outsiders = ", ".join(formed.outsiders)
+        raise NodeProblem(
+            formed.problem() if test.is_control_start else f"{outsiders} did not join the cluster"
+        )
+    if formed.unanswered or formed.exited:
         return
     if formed.unreached or formed.missed:
         advice = ". `sunder try` shows the nodes' logs" if formed.missed else ""

@@ -41,7 +41,7 @@ class ValueLimit(Participant):
         session, test = self.session, self.session.test
         if not test.lacks_value_limit:
             session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
-            if not test.value_bytes_max:
+            if test.trial_problem or not test.value_bytes_max:
                 session.recorder.observe(SHORT_VALUES, test.trial_problem or "no size has passed their trial")
             return
         session.stopping.set()

@@ -161,7 +161,7 @@ class Test:
     tried_bytes_max: int | None = None
     """The limit for large values that the trial has found."""
     trial_problem: str = ""
-    """Why that limit is 0, if it is."""
+    """Why the trial has ended before its largest size."""
     is_control_start: bool = False
     """Whether to start the cluster without the crashes in a first start, and then end the run."""
     name: str = ""

@@ -64,7 +64,9 @@ def record(recorder: Recorder, fault: FirstStartFault, evidence: Evidence | None
     """Without `evidence`, the fault was not injected."""
     meta: dict[str, object] = {"family": fault.family, LOOKAHEAD: {}}
     asked = recorder.invoke(Op(NEMESIS, "invoke", tag_of(fault), None, fault, meta=meta))
-    missed = f"{fault.nodes[0]} finished its first start before file operation {fault.skip + 1}"
+    missed = (
+        f"the start of {fault.nodes[0]} ended before its first process made file operation {fault.skip + 1}"
+    )
     recorder.complete(
         asked.complete_as("ok", evidence) if evidence else asked.complete_as("fail", error=missed)
     )

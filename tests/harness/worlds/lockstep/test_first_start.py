@@ -58,6 +58,32 @@ def test_a_crash_is_not_blamed_if_the_node_never_starts_anyway(tmp_path: Path) -
     assert "first start" not in printed
 
 
+@pytest.mark.parametrize(
+    ("when", "code"),
+    [pytest.param("", 1, marks=pytest.mark.slow), pytest.param("pass\n    ", 255, marks=pytest.mark.nightly)],
+    ids=["after the crash", "always"],
+)
+def test_a_node_that_forms_its_own_cluster_is_a_failure_only_if_the_crash_is_the_cause(
+    tmp_path: Path, when: str, code: int
+) -> None:
+    words = prepare(tmp_path, f"{when}primary = ''", "kill-in-first-start").replace("--nodes 1", "--nodes 2")
+    faults, store = tmp_path / "faults.yaml", tmp_path / "tiny_store.py"
+    faults.write_text(faults.read_text().replace("n1", "n2"))
+    store.write_text(store.read_text().replace("start_seconds=5", "start_seconds=5, formation_seconds=1"))
+    printed = run_sunder(tmp_path, words, code)
+    assert ("No start: n2 did not join the cluster" in printed) == (code == 1)
+    assert ("the cluster never formed" in printed) == (code == 255)
+
+
+@pytest.mark.nightly
+def test_a_run_says_if_a_wrapper_hides_the_first_start(tmp_path: Path) -> None:
+    words = prepare(tmp_path, "sys.exit(1)").replace("--faults faults.yaml", "--nemesis kill --crashed-start")
+    store = tmp_path / "tiny_store.py"
+    store.write_text(store.read_text().replace("; python3", "; timeout 1d python3"))
+    done = python("-m", "sunder", *words.split(), at=tmp_path, COLUMNS="500")
+    assert "a crash in the first start, because the start of n1 ended before its first process" in done.stdout
+
+
 @pytest.mark.nightly
 def test_a_node_that_hangs_is_a_failure_and_shrinks_to_one_crash(tmp_path: Path) -> None:
     crashes = "kill-in-first-start", "kill-in-first-start, skip: 50"

@@ -58,7 +58,7 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
     assert done.returncode == 0, done.stdout + done.stderr
     assert read_value_limit(read_journal(find_history(tmp_path / "runs/latest"))) == limit
     said = (
-        f"large values was {limit:,} bytes"
+        "larger values, because a trial with 8,192 bytes failed: n1 did not return the value intact"
         if limit
         else "large values, because a trial with 2,048 bytes failed: "
     )
