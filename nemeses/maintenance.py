@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import filterfalse
 
 from msgspec.structs import replace
 
@@ -10,6 +11,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import AtFailpoint
+from sunder.nemeses.fault import Settle
 from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, group_of, list_victims
@@ -49,17 +51,22 @@ def add_maintenance(
 ) -> list[TimedFault]:
     """Returns a plan with maintenance in the background, and just before half of the faults that stop a process or a thread.
 
-    The plan has no time for a step's wait for a write, so no background operation falls into it. One comes after the write.
+    Each step that waits for a write gets an operation too. The operation takes over the wait, and the step follows it.
 
     `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
     between two operations in the background is a quarter to twice `unit_ns`.
     """
-    events = [*_in_background(planned, operations, nodes, window_ns, draw, unit_ns)]
+    calm = _find_failover_tests(planned)
+
+    def is_calm(step: TimedFault) -> bool:
+        return any(begin_ns <= step.time <= end_ns for begin_ns, end_ns in calm)
+
+    events = [*filterfalse(is_calm, _in_background(planned, operations, nodes, window_ns, draw, unit_ns))]
     earlier_ns = window_ns[0]
     for event in planned:
         # The nodes of a step that awaits a message are not known before it.
         stops = isinstance(event.fault, (*STOPPING, AtFailpoint)) and not event.awaits_messages
-        is_aimed = stops and draw("aimed", event.order) % 2 == 1
+        is_aimed = stops and not is_calm(event) and draw("aimed", event.order) % 2 == 1
         if is_aimed or event.awaits_write_ns:
             operation, step = _precede(event, operations, earlier_ns, draw, is_aimed=is_aimed)
             # The operation has waited for a write. If none came, the step must not wait as long again.
@@ -68,6 +75,19 @@ def add_maintenance(
             events.append(event)
         earlier_ns = event.time + 1
     return sorted(events, key=lambda each: (each.time, each.order))
+
+
+def _find_failover_tests(planned: Sequence[TimedFault]) -> list[tuple[int, int]]:
+    """Returns the times from a settled cluster to a fault under which it must accept a write.
+
+    Only a cluster at rest must fail over, so no operation may begin in these.
+    """
+    steps = [TimedFault(0, Settle()), *planned]
+    return [
+        (before.time, fault.time)
+        for before, fault, after in zip(steps, steps[1:], steps[2:], strict=False)
+        if isinstance(before.fault, Settle) and after.awaits_write_ns
+    ]
 
 
 def _in_background(

@@ -358,6 +358,17 @@ def test_operations_take_turns_on_running_nodes_while_a_majority_is_up() -> None
     assert len({each.order for each in added}) == len(added)
 
 
+def test_no_operation_disturbs_a_test_of_the_failover() -> None:
+    steps = f.Settle(), f.Pause(A), f.Resume(A)
+    planned = [
+        TimedFault(n * SECOND, steps[n % 3], SERIES_MAX * n, awaits_write_ns=SECOND * (n % 3 == 2))
+        for n in range(300)
+    ]
+    added = add_maintenance(planned, {"compact": ""}, THREE, (0, 300 * SECOND), Draws(1))
+    assert len(added) > 500
+    assert {type(b.fault) for a, b in pairwise(added) if a.fault == f.Settle()} == {f.Pause}
+
+
 def add_compactions(fault: f.Action, wait_ns: int) -> list[tuple[Any, Any]]:
     """Plans a step 600 times. Returns the operations that come before them, each with its step."""
     planned = [
