@@ -14,6 +14,7 @@ a random message instead.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 from sunder.nemeses.draw import Draw, between, choose, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import (
@@ -47,7 +48,8 @@ HARD_CRASHES = ("kill", "power")
 TURNS = (6, 14)
 """The limits for the number of turns."""
 
-WAITS = {"writes": 0.3, "failover": 2}
+Activity = Literal["writes", "failover"]
+WAITS: dict[Activity, float] = {"writes": 0.3, "failover": 2}
 """How long a fault waits for its moment, during each activity. Like all times here, these are multiples of the election
 timeout."""
 
@@ -163,7 +165,7 @@ class Rotation:
             return deafen(everyone, nodes, "hold" if self.scope.sees_calls else "drop")
         return Partition("isolate", block_links("isolate", everyone, nodes))
 
-    def _crash(self, pivot: Nodes, activity: str) -> Disruption:
+    def _crash(self, pivot: Nodes, activity: Activity) -> Disruption:
         """Lets the crash wait for a moment of this activity, or else for a random time in the failover."""
         wait_ns = min(int(WAITS[activity] * self.election_ns), WAIT_NS_MAX)
         if not self.has_failpoints or self._is("any-time", 6):
