@@ -1,6 +1,6 @@
 """The plans of dense rounds have the rare events that a database and its world allow, and no others."""
 
-from itertools import product
+from itertools import pairwise, product
 from typing import Any
 
 from sunder.machine.draws import Draws
@@ -96,6 +96,18 @@ def test_a_rotation_stops_its_pivot_amid_writes_and_kills_it_at_a_message() -> N
         if isinstance(each.fault, Disruption) and RECEIVER in nodes_in(each.fault)
     }
     assert crashes == {Kill((RECEIVER,))}
+
+
+def test_a_crashed_pivot_returns_before_or_after_the_node_that_was_away() -> None:
+    own = Scope(nodes=NODES, leader=True, sees_calls=True)
+    rotations = (Rotation(own, ("pause", "kill"), False, Draws(seed), SECOND, SECOND) for seed in range(9))
+    tags = [tag_of(step.fault) for each in rotations for step in each.plan(0)]
+    assert {("kill", "restart"), ("kill", "resume"), ("pause", "restart")} <= {*pairwise(tags)}
+
+
+def test_messages_are_counted_at_once_or_after_a_node_has_caught_up() -> None:
+    gaps_ns = {b.time - a.time for a, b in pairwise(plan(sees_calls=True)) if b.awaits_messages}
+    assert gaps_ns >= {SECOND // 10_000, SECOND // 8}
 
 
 def test_faults_on_clocks_keep_failpoints_out_of_rotations_only_on_real_nodes() -> None:

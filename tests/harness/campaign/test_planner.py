@@ -145,7 +145,14 @@ def test_a_short_search_begins_with_its_largest_share_and_shortens_the_others() 
     plan = unaimed.make_plan("etcd", "5m", "lockstep", lambda _: None)
     seconds = {each.workload: each.time_seconds for each in plan.configurations}
     assert (job := Planner(plan, 1, [], Counter()).choose(())) and job.settings.workload == "watch"
-    assert seconds["watch"] == 2 * seconds["lock"]
+    assert seconds["watch"] > 2 * seconds["lock"]
+
+
+@pytest.mark.parametrize(("budget", "seconds"), [("1m", 20), ("270s", 40), ("9m", 80), ("8h", 80)])
+def test_jobs_grow_with_the_time_that_their_workload_gets(budget: str, seconds: int) -> None:
+    plan = unaimed.make_plan("etcd", budget, "lockstep", lambda _: None)
+    lengths = {each.workload: each.time_seconds for each in plan.configurations}
+    assert lengths["watch"] == seconds
 
 
 def test_a_first_campaign_leaves_three_quarters_to_searching_and_shrinking(

@@ -82,6 +82,13 @@ def test_a_dense_run_knocks_counts_messages_and_ends_with_a_crash(tmp_path: Path
         ("settle", 0),
     ]
     reads = [op for op in history.client if op.f == "get"]
-    for restart in [op for op in history.nemesis if op.f == "restart"][:-1]:
-        asked = {op.node for op in reads if 0 < op.invoke.time - restart.invoke.time < 10 * MS}
-        assert asked >= {*restart.invoke.value["nodes"]}
+    knocked = [
+        any(
+            0 < op.invoke.time - restart.invoke.time < 10 * MS
+            for op in reads
+            if op.node in restart.invoke.value["nodes"]
+        )
+        for restart in history.nemesis
+        if restart.f == "restart"
+    ]
+    assert {*knocked[:-1]} == {True, False}
