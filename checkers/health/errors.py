@@ -223,10 +223,9 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
         identify_client(history.header, op.process),
         SYMPTOMS.get(error_class, (Kind.OTHER_ERROR,)),
     )
-    if (
-        error_class == "client-killed"
-    ):  # it may have several connections, so a success says nothing about the others
-        replaced = history.once(_list_replacements).get(client, [])
+    if error_class == "client-killed":
+        # It may have several connections, so a success says nothing about the others.
+        replaced = history.once(_list_replacements).get(_identify_connection(history, op), [])
         served_ns = max((each.invoke.time for each in replaced if each.index < op.index), default=0)
     elif error_class not in DEFECTS and may_need_lock(history, op):
         kinds = (*kinds, Kind.BLOCKED_ERROR)
@@ -234,13 +233,18 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
     return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)
 
 
-def _list_replacements(history: History) -> dict[Process, list[Operation]]:
-    """Returns the operations of each client after which it has opened new connections."""
-    found: dict[Process, list[Operation]] = {}
+def _list_replacements(history: History) -> dict[tuple[Process, str | None], list[Operation]]:
+    """Returns for each connection the operations after which its client has opened it anew."""
+    found: dict[tuple[Process, str | None], list[Operation]] = {}
     for op in history.client:
-        if op.type == "info":
-            found.setdefault(identify_client(history.header, op.process), []).append(op)
+        if op.error_class == "client-killed" if op.f == "watch" else op.type == "info":
+            found.setdefault(_identify_connection(history, op), []).append(op)
     return found
+
+
+def _identify_connection(history: History, op: Operation) -> tuple[Process, str | None]:
+    """A client's streams from a node have a connection of their own, which outlasts the others."""
+    return identify_client(history.header, op.process), op.node if op.f == "watch" else None
 
 
 def is_calm(excuses: Excuses, op: Operation) -> bool:

@@ -480,6 +480,20 @@ def test_a_kill_explains_one_death_of_its_client(replaced: list[int], accounts: 
     assert found == {"known": 1, **accounts}
 
 
+@pytest.mark.parametrize(("watches", "accounts"), [([3], {"client": 2}), ([3, 4], {"client": 2, "open": 1})])
+def test_a_stream_learns_of_a_kill_after_its_client_has_reconnected(
+    watches: list[int], accounts: dict[str, int]
+) -> None:
+    kill, write = (
+        fault(1, "kill-clients", "client", clients=[0]),
+        ask(2, CLIENT_KILLED, "put", outcome="info"),
+    )
+    found = Ledger(
+        tell(opened(0.5), kill, write, *(ask(at, CLIENT_KILLED, "watch") for at in watches))
+    ).sum_accounts()
+    assert found == accounts
+
+
 def test_a_write_has_lost_a_race_exactly_if_it_overlaps_a_success() -> None:
     calls = (
         ask(1, f="put", client=0),
