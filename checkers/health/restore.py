@@ -17,6 +17,7 @@ import msgspec
 
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.faults import find_unhealed_families, heals_of
+from sunder.checkers.health.formation import serving
 from sunder.checkers.health.maintenance import MISTAKES
 from sunder.checkers.health.steps import evidence, family_of, seen_after
 from sunder.checkers.observations import read_observations
@@ -156,6 +157,12 @@ def _proof(
             name,
             f"no canary could be written, but the restore took back the record {undone}",
             scope.counting(1, "restores"),
+        )
+    if serving(history):  # canaries have worked before the first fault
+        return mark_untested(
+            name,
+            "nothing shows that the restore had an effect, because its canary could not be written and read in time. "
+            "Other faults may have been in the way",
         )
     return mark_unmet(
         name,

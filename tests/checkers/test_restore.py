@@ -216,6 +216,12 @@ def test_a_canary_proves_a_restore_if_it_was_changed_and_is_back_on_every_node(
     assert proof.is_met is text.startswith("1 of 1")
 
 
+def test_a_client_whose_canaries_have_worked_is_not_blamed_for_a_missing_one() -> None:
+    formed = probe(0, "formation", {"writer": "n1", "saw": ["n1", "n2"]})
+    [proof] = prove(formed, backup(), restore(), canary("saved", "saved", was_changed=False)).proofs
+    assert proof.is_untested and proof.text.endswith("Other faults may have been in the way")
+
+
 def polls(*records: int, final: bool = True) -> list[Op]:
     """Returns records from the partition 0, at offsets from 7 on."""
     answer = [[0, offset, record] for offset, record in enumerate(records, 7)]
