@@ -333,7 +333,7 @@ def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anom
                         "no-start",
                         None,
                         f"No start: {what}",
-                        [(probe, what)],
+                        [(probe, what), (select_records(history, "processes")[-1], "no node had crashed")],
                         context=context,
                         obligation=f"node:{node}",
                         node=node,

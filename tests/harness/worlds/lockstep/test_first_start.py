@@ -72,6 +72,7 @@ def test_a_node_that_forms_its_own_cluster_is_a_failure_only_if_the_crash_is_the
     store.write_text(store.read_text().replace("start_seconds=5", "start_seconds=5, formation_seconds=1"))
     printed = run_sunder(tmp_path, words, code)
     assert ("No start: n2 did not join the cluster" in printed) == (code == 1)
+    assert "not proven minimal" not in printed
     assert ("the cluster never formed" in printed) == (code == 255)
 
 
