@@ -110,9 +110,8 @@ class Rotation:
         for _ in range(max(TURNS)):
             self._turn += 1
             earlier, count = away, log_uniform(*MESSAGES, self.draw, "messages", self._turn)
-            if self._is(
-                "after-catch-up", 2
-            ):  # the count then begins with the next election (`late-vote-counts`)
+            # After a catch-up, the count begins with the next election (`late-vote-counts`).
+            if self._is("after-catch-up", 2):
                 self._gap = CATCH_UP
             self._add(away := self._take_away((SENDER,)), awaits_messages=count)
             # A power loss would wait for a write, and miss the message.

@@ -64,12 +64,12 @@ CRASH = "kill|power|failpoint"
 LOSS = "set_full/lost|linearizability|watch/lost"
 
 BUGS = (
-    Bug("etcd #13766", "a member skips a write", (OLD,), f"member-behind {CRASH} !audit_lag !backup"),
+    Bug("etcd #13766", "a member skips a write", (OLD,), f"member-behind {CRASH} !audit_lag !backup !stray-file"),
     Bug("etcd #14370", "a single node loses a write", (OLD,), f"one-node {LOSS} {CRASH} !delete-missing"),
     Bug("etcd #14685", "writes are applied twice", (OLD, MIDDLE), f"member-ahead {CRASH} !audit_lag !authentication !backup",
         "a crash must happen inside a defragmentation, and a campaign has only a few such crashes"),
     Bug("etcd #14571", "a restarted member refuses writes that the others apply", (MIDDLE,),
-        "member-behind authentication !audit_lag !backup",
+        "member-behind authentication !audit_lag !backup !stray-file",
         "a new member must start from a snapshot, in a job with authentication"),
     Bug("etcd #15220", "a progress notification overtakes changes", (OLD, MIDDLE), "watch/overtaken progress_requests !digests"),
     Bug("etcd #15271", "a watch goes back in time after a snapshot", (OLD, MIDDLE),
@@ -85,7 +85,7 @@ BUGS = (
         "a compaction must end at a delete, and the member must restart before the next one"),
     Bug("etcd #20221", "a watch in the future gets old changes", (NEW,), "watch/unrequested|watch/reordered in-future !digests",
         "a watch in the future must stay open on a member until this member gets a snapshot"),
-    Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|failpoint !digests",
+    Bug("etcd #20418", "a read is stale after a pause", (NEW,), "linearizability pause|throttle|failpoint !digests !stray-file",
         "a pause must begin within one round trip, and two messages must then arrive in the wrong order"),
 )  # fmt: skip
 

@@ -24,6 +24,8 @@ def list_signs(folder: Path) -> Iterator[str]:
     audits = "audit" in group_attempts(history)
     yield from (name for name, value in saved.settings.options if value and (audits or name != "audit_lag"))
     yield from ["one-node"] * (saved.settings.nodes == 1)
+    if any(b"unexpected non-snap file" in log.read_bytes() for log in folder.glob("nodes/*.log")):
+        yield "stray-file"  # a crash has left it behind, which points to another cause
     for verdict in saved.result.checks:
         for anomaly in verdict.anomalies:
             yield from (verdict.checker, f"{verdict.checker}/{anomaly.kind}")
