@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.history import compiled
 from sunder.history.errors import ErrorClass, classify_text
-from sunder.history.op import MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
+from sunder.history.op import FIRST_START, MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
 
 if TYPE_CHECKING:
@@ -168,9 +168,18 @@ class History:
 
     @cached_property
     def nemesis(self) -> tuple[Operation, ...]:
-        """The faults and their heals. Maintenance is left out: it must break nothing, so it explains nothing."""
+        """The faults and their heals.
+
+        Maintenance is left out: it must break nothing, so it explains nothing. So are the `first_crashes`.
+        """
         own = (o for o in self.harness_operations if o.process == NEMESIS)
-        return tuple(o for o in own if o.invoke.meta.get("family") != MAINTENANCE)
+        return tuple(o for o in own if o.invoke.meta.get("family") not in (MAINTENANCE, FIRST_START))
+
+    @cached_property
+    def first_crashes(self) -> tuple[Operation, ...]:
+        """The crashes in a node's first start. They can explain a failure, but no client has worked under them."""
+        own = (o for o in self.harness_operations if o.process == NEMESIS)
+        return tuple(o for o in own if o.invoke.meta.get("family") == FIRST_START)
 
     @cached_property
     def observations(self) -> tuple[Operation, ...]:

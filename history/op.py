@@ -53,6 +53,9 @@ MAINTENANCE = "maintenance"
 """The family of the nemesis's operations that begin an administrative operation, such as a compaction. Observations
 with this name say how they ended."""
 
+FIRST_START = "first-start"
+"""The family of the crashes that come before the run, in a node's very first start. `excluded_faults` accepts this name."""
+
 LEFT_OUT = "left-out"
 """The name of an event for a planned fault that was not injected, because the run ended too early."""
 

@@ -2,13 +2,13 @@
 
 A job (harness/config/variation.py)
     The seed chooses the sizes and the options. Each job has the five families of CORE, maintenance, and a few other families.
-    Only the choice of these is balanced: those come first that the fewest jobs have had. In the simulator,
+    Only the choice of these is balanced: the least used come first, and a use with an effect counts twice. In the simulator,
     jobs are so cheap that each gets only one separation and one crash, and the seed alone chooses.
 
 Its rounds (this file)
     A *mixed* round injects some faults at random times. They overlap, and often aim at the leader or at the last victim.
     A *rotation* (rotation.py) keeps a changing minority away, and crashes the nodes that the majorities share.
-    The first round is mixed, and has a failpoint and the other families. A deaf leader and a rotation follow, and then
+    The first round is mixed: a deaf leader or a hung disk, a failpoint and the other families. A rotation follows, and then
     any unused family. After that, three rounds in four are rotations if the database has a leader, and else one in four.
     The run ends when its time is over, often with a crash of all nodes.
 

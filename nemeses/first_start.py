@@ -6,13 +6,11 @@ synced, because a database need not survive a broken installation.
 
 from collections.abc import Sequence
 
+from sunder.history.op import FIRST_START
 from sunder.nemeses.base import OfNodes
 from sunder.nemeses.draw import Draw, between, choose
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import Restart
-
-FIRST_START = "first-start"
-"""The name under which `excluded_faults` turns these crashes off."""
 
 SKIPS = ((0, 1), (2, 11), (12, 47))
 """The node crashes once in each of these ranges of file operations. A first start has from a few to some dozens."""

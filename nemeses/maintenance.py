@@ -80,7 +80,7 @@ def add_maintenance(
 def _find_failover_tests(planned: Sequence[TimedFault]) -> list[tuple[int, int]]:
     """Returns the times from a settled cluster to a fault under which it must accept a write.
 
-    Only a cluster at rest must fail over, so no operation may begin in these.
+    A node that is still busy with an operation could delay the failover, so none begins in the background in these.
     """
     steps = [TimedFault(0, Settle()), *planned]
     return [

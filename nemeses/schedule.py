@@ -23,7 +23,7 @@ from sunder.history.generator import (
 )
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
-from sunder.history.op import NEMESIS
+from sunder.history.op import NEMESIS, SHORT_VALUES
 from sunder.nemeses.failpoint import ANY_MOMENT, WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint, ErrorAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
 from sunder.nemeses.pins import Pins
@@ -143,6 +143,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     pins: Pins | None = None
     value_bytes_max: Annotated[int, msgspec.Meta(ge=0, le=2**24)] | None = None
     """The limit for large values in the original run. It decides which text stands for each number."""
+    trial_problem: str = ""
+    """Why the original run had no larger values."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -213,6 +215,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             leader_questions=tuple(o.invoke.time for o in history.select_observations(LEADER_QUESTION)),
             fails_fast=is_exact and healed == NEVER,
             value_bytes_max=read_value_limit(history),
+            trial_problem=next((str(op.value) for op in history.select_observations(SHORT_VALUES)), ""),
         )
 
 

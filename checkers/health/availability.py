@@ -20,7 +20,7 @@ from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import explain_lateness
 from sunder.checkers.health.formation import list_standbys
 from sunder.checkers.health.operations import PLAIN_READS, kind_of
-from sunder.checkers.health.steps import description, find_injection, is_in_first_start, seen_after
+from sunder.checkers.health.steps import description, find_injection, seen_after
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -290,15 +290,7 @@ def _list_unjudged(history: History, absent: Iterable[str], silent: Iterable[str
         *_name_refusing_nodes(history, standbys),
         *(f"keys that retire, because {op.value}" for op in history.select_observations(SAME_KEYS)),
         *(f"{large} values, because {op.value}" for op in history.select_observations(SHORT_VALUES)),
-        *_name_missed_first_start(history),
     ]
-
-
-def _name_missed_first_start(history: History) -> list[str]:
-    crashes = [op for op in history.nemesis if is_in_first_start(op)]
-    if not crashes or any(op.type == "ok" for op in crashes):
-        return []
-    return [f"a crash in the first start, because {crashes[0].error}"]
 
 
 def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[str]:

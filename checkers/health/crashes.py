@@ -13,7 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee
 from sunder.checkers.health import departures, logs, stops
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Cover, Excuses
-from sunder.checkers.health.steps import INJECTION, is_in_first_start, list_nodes, seen_after
+from sunder.checkers.health.steps import INJECTION, list_nodes, seen_after
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.observations import is_partial, list_exits, read_observation, select_records
 from sunder.checkers.scope import Scope
@@ -28,6 +28,7 @@ from sunder.checkers.verdict import (
     how_often,
     mark_met,
     mark_unmet,
+    mark_untested,
 )
 from sunder.history.alarms import (
     EARLY,
@@ -52,8 +53,7 @@ from sunder.history.cluster_state import (
     UNSEEN,
 )
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import Header
-from sunder.nemeses.first_start import FIRST_START
+from sunder.history.op import FIRST_START, Header
 from sunder.nemeses.harm import Harm
 
 FATAL_SIGNALS = {
@@ -138,9 +138,15 @@ class Crashes(Checker):
         found = _explain_failed_start(history, found)
         late = [*stops.judge_stops(history, excuses)]
         hung = [each for each in late if isinstance(each, Anomaly)]
-        doubts = {each.obligation: each for each in late if isinstance(each, Proof)}
+        doubts = {
+            each.obligation: each
+            for each in (*_list_missed_crashes(history), *late)
+            if isinstance(each, Proof)
+        }
         proofs = [doubts.get(each.obligation, each) if each.is_met else each for each in proofs]
         unjudged[:0] = [] if hung else [stops.describe_kills(history)]
+        if history.first_crashes and not any(op.type == "ok" for op in history.first_crashes):
+            unjudged.append(f"a crash in the first start, because {history.first_crashes[0].error}")
         if last.children is not msgspec.UNSET and (
             unwatched := [each for each in history.header.nodes if each not in last.children]
         ):
@@ -320,8 +326,8 @@ class _Node:
 
 def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anomaly]:
     """If the run never began after a crash in a first start, adds this to the crashes. If no node has exited, it is a hang."""
-    faults = timeline_of(history).faults
-    if history.phases or not faults or not is_in_first_start(faults[-1]):
+    faults = [op for op in history.first_crashes if op.type == "ok"]
+    if history.phases or not faults:
         return crashes
     fault, found = faults[-1], [*crashes]
     for probe in () if crashes else history.select_observations("absent"):
@@ -345,6 +351,17 @@ def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anom
         f"operator by design, declare `tolerance: {{excluded_faults: {{{FIRST_START}: REASON}}}}`"
     )
     return [msgspec.structs.replace(each, message=each.message + advice) for each in found]
+
+
+def _list_missed_crashes(history: History) -> list[Proof]:
+    """Each crash in a first start must happen if the user has written it. The seed's choices may come after the start's end."""
+    written = history.first_crashes if history.header.config.get("faults") else ()
+    return [
+        mark_untested(f"node:{node}", f"{op.f} was not injected, because {op.error}")
+        for op in written
+        if op.type != "ok"
+        for node in list_nodes(op)
+    ]
 
 
 def _find_replacement(history: History, node: str) -> Operation | None:

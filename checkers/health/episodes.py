@@ -34,7 +34,7 @@ from sunder.checkers.verdict import Undecidable, get_guarantee_options
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import BACKUP, MAINTENANCE, NEMESIS, SETTLE
+from sunder.history.op import BACKUP, FIRST_START, MAINTENANCE, NEMESIS, SETTLE
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import (
@@ -126,11 +126,13 @@ class FaultTimeline:
         """All that the nemesis may have done, in the order of the requests."""
         self.settles = [op for op in self.steps if op.f == SETTLE]
         self.faults = [*filter(is_fault, self.steps)]
-        self._subjects = {op.index: list_subjects(op) for op in self.steps}
+        self.causes = [*(op for op in history.first_crashes if op.possible), *self.faults]
+        """The faults, after the crashes in a first start. Use these to explain a failure, and `faults` to prove a test."""
+        self._subjects = {op.index: list_subjects(op) for op in (*self.causes, *self.steps)}
         """None stands for all nodes."""
-        self._episodes = {op.index: [*self._follow(op)] for op in self.faults}
+        self._episodes = {op.index: [*self._follow(op)] for op in self.causes}
         self.injected = [each for own in self._episodes.values() for each in own]
-        """The episodes of all faults, in order."""
+        """The episodes of all causes, in order."""
 
     @cached_property
     def episodes(self) -> list[Episode]:
@@ -190,7 +192,8 @@ class FaultTimeline:
         """Yields the episodes of one fault."""
         harm, heal, settle = self._find_harm(fault), _choose_heal(fault), self.find_settle(fault)
         similar = list_similar_families(FAULTS.get(fault.f, Custom), family_of(fault), harm)
-        effect = find_injection(self.history, fault) if _has_succeeded(fault) else None
+        is_under_load = _has_succeeded(fault) and family_of(fault) != FIRST_START
+        effect = find_injection(self.history, fault) if is_under_load else None
         named = self._subjects[fault.index]
         for subject in (self.history.header.nodes or [""]) if named is None else named:
             endings, ended_by, remains, end_ns = self._find_ending(fault, heal, subject)

@@ -9,7 +9,7 @@ from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.operations import is_write
 from sunder.checkers.health.recovery import ATTEMPTS_MIN, advise_restart
-from sunder.checkers.health.steps import description, evidence, is_in_first_start
+from sunder.checkers.health.steps import description, evidence
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Anomaly, Step, anomaly, get_guarantee_options
 from sunder.history.history import History, Operation
@@ -36,7 +36,7 @@ def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomal
     declared = get_guarantee_options(history, "availability")
     if not (seconds_max := declared.get("failover_seconds_max")):
         return
-    steps = [op for op in history.nemesis if op.parent is None and not is_in_first_start(op)]
+    steps = [op for op in history.nemesis if op.parent is None]
     ends = [op.invoke for op in steps[1:]]
     if "heal" not in history.phases:  # the run has stopped, or it goes on
         ends.append(history.event(len(history) - 1))

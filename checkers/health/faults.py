@@ -21,7 +21,6 @@ from sunder.checkers.health.steps import (
     evidence,
     family_of,
     find_injection,
-    is_in_first_start,
     list_links,
     list_nodes,
     list_snapshots,
@@ -114,8 +113,6 @@ class Faults(Checker):
                 seen["fired"] = seen.get("fired", 0) + (fired or 0)
             if op.invoke.meta.get("heal") or op.parent is not None:
                 continue  # part of the recovery, not a fault that the user requested
-            if is_in_first_start(op) and not history.header.config.get("faults"):
-                continue  # it does not show that the random faults of its family work under load
             seen["requested"] += 1
             why = idle.get(op.index)
             if why is None and _packets(history, op) != 0:

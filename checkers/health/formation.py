@@ -167,11 +167,17 @@ def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...
     return ()
 
 
-def _list_outsiders(history: History) -> list[str]:
+def read_first_formation(history: History) -> Formed | None:
+    """Returns what the canaries have shown before the first fault, if the history says that."""
     for op in history.select_observations(Formation.name)[:1]:
         with suppress(msgspec.ValidationError):
-            formed = msgspec.convert(op.value, Formed)
-            return [*formed.outsiders] or ([] if formed.saw else _by_workload(history)[1])
+            return msgspec.convert(op.value, Formed)
+    return None
+
+
+def _list_outsiders(history: History) -> list[str]:
+    if formed := read_first_formation(history):
+        return [*formed.outsiders] or ([] if formed.saw else _by_workload(history)[1])
     return []
 
 
@@ -181,20 +187,15 @@ def _standbys(history: History) -> str:
 
 
 def _bypassed(history: History) -> str:
-    for op in history.select_observations(Formation.name)[:1]:
-        with suppress(msgspec.ValidationError):
-            if nodes := ", ".join(msgspec.convert(op.value, Formed).bypassed):
-                return f"whether reads reach {nodes}, because the driver chooses its nodes itself"
-    return ""
+    formed = read_first_formation(history)
+    nodes = ", ".join(formed.bypassed) if formed else ""
+    return nodes and f"whether reads reach {nodes}, because the driver chooses its nodes itself"
 
 
 def serving(history: History) -> tuple[str, ...]:
     """Returns all nodes if each of them served reads before the first fault. Otherwise, returns none."""
-    for op in history.select_observations(Formation.name)[:1]:
-        with suppress(msgspec.ValidationError):
-            if {*msgspec.convert(op.value, Formed).saw} == {*history.header.serving}:
-                return history.header.serving
-    return ()
+    formed = read_first_formation(history)
+    return history.header.serving if formed and {*formed.saw} == {*history.header.serving} else ()
 
 
 def has_equal_nodes(history: History) -> bool:

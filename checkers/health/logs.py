@@ -354,7 +354,7 @@ def quote_alarm(alarm: Match) -> str:
 
 def last_fault(history: History, at_ns: int) -> list[Step]:
     """Returns the last fault before a time, as the context of an anomaly."""
-    earlier = [op for op in timeline_of(history).faults if op.invoke.time <= at_ns]
+    earlier = [op for op in timeline_of(history).causes if op.invoke.time <= at_ns]
     return [(op, "the last fault before it") for op in earlier[-1:]]
 
 

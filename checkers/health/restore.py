@@ -17,7 +17,7 @@ import msgspec
 
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.faults import find_unhealed_families, heals_of
-from sunder.checkers.health.formation import serving
+from sunder.checkers.health.formation import read_first_formation
 from sunder.checkers.health.maintenance import MISTAKES
 from sunder.checkers.health.steps import evidence, family_of, seen_after
 from sunder.checkers.observations import read_observations
@@ -158,11 +158,10 @@ def _proof(
             f"no canary could be written, but the restore took back the record {undone}",
             scope.counting(1, "restores"),
         )
-    if serving(history):  # canaries have worked before the first fault
+    if (formed := read_first_formation(history)) and formed.saw:  # so the client can handle canaries
         return mark_untested(
             name,
-            "nothing shows that the restore had an effect, because its canary could not be written and read in time. "
-            "Other faults may have been in the way",
+            "nothing shows that the restore had an effect, because its canary could not be written and read in time",
         )
     return mark_unmet(
         name,

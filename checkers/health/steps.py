@@ -5,8 +5,7 @@ from typing import Any, NamedTuple, cast
 
 from sunder.history.cluster_state import ClusterState, read_state
 from sunder.history.history import History, Operation
-from sunder.nemeses.fault import FAULTS
-from sunder.nemeses.first_start import FirstStartFault
+from sunder.history.op import FIRST_START
 
 Subject = str | int
 """The name of a node, or the number of a client."""
@@ -72,11 +71,6 @@ def list_subjects(step: Operation) -> list[Subject] | None:
     return [*dict.fromkeys(each for each in named if isinstance(each, Subject))]
 
 
-def is_in_first_start(op: Operation) -> bool:
-    """Whether a fault has hit a node before the cluster had formed."""
-    return issubclass(FAULTS.get(op.f, object), FirstStartFault)
-
-
 def family_of(fault: Operation) -> str:
     return str(fault.invoke.meta.get("family"))
 
@@ -88,7 +82,7 @@ def name_of(fault: Operation) -> str:
 
 def describe_failpoint(fault: Operation) -> str:
     """Returns an addition to the name of a fault, such as " (killed in `wal.sync`, after 12 ms)". Most faults have none."""
-    said = seen_after(fault).get(INJECTION) if family_of(fault) == "failpoint" else None
+    said = seen_after(fault).get(INJECTION) if family_of(fault) in ("failpoint", FIRST_START) else None
     return f" ({said})" if isinstance(said, str) else ""
 
 

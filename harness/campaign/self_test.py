@@ -15,6 +15,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.steps import seen_after
 from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.campaign.catches import list_sabotaged, loses_power
@@ -212,7 +213,7 @@ def _read_effect(folder: Path) -> tuple[Effect, set[str]]:
         saved, history = run_folder.read_run(folder), read_journal(folder / run_files.HISTORY)
     except (UsageError, OSError, Malformed):  # the job has not begun, or has ended in an error
         return Effect(), set()
-    disks = {op.index: [*map(mapping, seen_after(op).values())] for op in history.nemesis}
+    disks = {op.index: [*map(mapping, seen_after(op).values())] for op in timeline_of(history).causes}
     losses = {index: own for index, own in disks.items() if any(EARLY_SYNCS in each for each in own)}
     undone = {index: n for index, own in losses.items() if (n := sum(bool(d.get(UNDONE_SYNCS)) for d in own))}
     effect = Effect(

@@ -354,9 +354,10 @@ def _find_blocked_links(values: dict[str, Any], targets: _Targets) -> tuple[Link
 
 
 def families(entries: list[Entry]) -> tuple[str, ...]:
-    """Returns the fault families of a schedule."""
+    """Returns the fault families of a schedule. Crashes in a first start need none."""
     tags = ["stop" if entry.fault in SERIES else entry.fault for entry in entries]
-    found = {FAMILY_OF[tag] for tag in tags if issubclass(FAULTS[tag], Disruption)}
+    in_run = (tag for tag in tags if not issubclass(FAULTS[tag], FirstStartFault))
+    found = {FAMILY_OF[tag] for tag in in_run if issubclass(FAULTS[tag], Disruption)}
     custom = dict.fromkeys(entry.values["family"] for entry in entries if entry.fault == "custom")
     return (*(f for f in FAMILIES if f in found), *custom)
 

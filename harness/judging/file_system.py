@@ -13,7 +13,7 @@ from sunder.nemeses.harm import Harm
 
 def list_harsh_losses(history: History) -> list[Operation]:
     """Returns the power losses that have lost more than ext4 can."""
-    return [op for op in timeline_of(history).faults if seen_after(op).get(BEYOND_EXT4)]
+    return [op for op in timeline_of(history).causes if seen_after(op).get(BEYOND_EXT4)]
 
 
 def describe_file_system(history: History, verdict: Valid) -> str:

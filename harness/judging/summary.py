@@ -95,7 +95,8 @@ def _name_value_limit(history: History) -> str:
 
 
 def _count_faults(history: History) -> str:
-    asked = [op for op in history.nemesis if op.parent is None and not op.invoke.meta.get("heal")]
+    steps = *history.first_crashes, *history.nemesis
+    asked = [op for op in steps if op.parent is None and not op.invoke.meta.get("heal")]
     planned = len(asked) + len(faults_not_injected(history))
     rounds = sum(op.f == SETTLE for op in history.nemesis)
     injected = f"; {sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected"

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.health import errors, maintenance
+from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.steps import describe_failpoint, seen_after
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
@@ -205,7 +206,7 @@ class Original(msgspec.Struct, frozen=True):
 
 def _list_targets(result: Result) -> Iterator[str]:
     """Yields the failpoints that faults have hit, and the maintenance operations that have worked."""
-    for fault in filter(describe_failpoint, result.history.nemesis):
+    for fault in filter(describe_failpoint, timeline_of(result.history).causes):
         if (name := seen_after(fault).get("failpoint")) != SEND_UNSYNCED:  # a right fix may remove this one
             yield f"the failpoint `{name}`"
     for _, each in maintenance.list_attempts(result.history):

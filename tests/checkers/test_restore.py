@@ -216,10 +216,13 @@ def test_a_canary_proves_a_restore_if_it_was_changed_and_is_back_on_every_node(
     assert proof.is_met is text.startswith("1 of 1")
 
 
-def test_a_client_whose_canaries_have_worked_is_not_blamed_for_a_missing_one() -> None:
-    formed = probe(0, "formation", {"writer": "n1", "saw": ["n1", "n2"]})
+@pytest.mark.parametrize("seen", [{"saw": ["n1", "n2"]}, {"saw": ["n1"], "standbys": ["n2"]}])
+def test_a_client_whose_canaries_have_worked_is_not_blamed_for_a_missing_one(
+    seen: dict[str, list[str]],
+) -> None:
+    formed = probe(0, "formation", {"writer": "n1", **seen})
     [proof] = prove(formed, backup(), restore(), canary("saved", "saved", was_changed=False)).proofs
-    assert proof.is_untested and proof.text.endswith("Other faults may have been in the way")
+    assert proof.is_untested and proof.text.endswith("could not be written and read in time")
 
 
 def polls(*records: int, final: bool = True) -> list[Op]:

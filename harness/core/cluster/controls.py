@@ -68,10 +68,7 @@ async def prove_clients(cluster: RunningCluster) -> None:
     if formed is None or not are_wanted(cluster):
         return
     if formed.outsiders and test.first_crashes:
-        outsiders = ", ".join(formed.outsiders)
-        raise NodeProblem(
-            formed.problem() if test.is_control_start else f"{outsiders} did not join the cluster"
-        )
+        raise NodeProblem(formed.problem())
     if formed.unanswered or formed.exited:
         return
     if formed.unreached or formed.missed:

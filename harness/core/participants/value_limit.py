@@ -41,8 +41,9 @@ class ValueLimit(Participant):
         session, test = self.session, self.session.test
         if not test.lacks_value_limit:
             session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
-            if test.trial_problem or not test.value_bytes_max:
-                session.recorder.observe(SHORT_VALUES, test.trial_problem or "no size has passed their trial")
+            problem = test.trial_problem or (test.schedule.trial_problem if test.schedule else "")
+            if problem or not test.value_bytes_max:
+                session.recorder.observe(SHORT_VALUES, problem or "no size has passed their trial")
             return
         session.stopping.set()
         parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]

@@ -18,10 +18,9 @@ from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.core.spec.parts import Backups, Deployment, Replication, Tolerance
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.core.spec.test import Test
-from sunder.history.op import BACKUP, MAINTENANCE
+from sunder.history.op import BACKUP, FIRST_START, MAINTENANCE
 from sunder.machine.disk.file_systems import RULES
 from sunder.nemeses.fault import FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
-from sunder.nemeses.first_start import FIRST_START
 from sunder.nemeses.harm import DISK_ERRORS
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS, large_values

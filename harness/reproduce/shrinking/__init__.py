@@ -330,7 +330,7 @@ def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path 
 def _list_needs(shrunk: Shrunk) -> list[Needs]:
     """Returns what shrinking has shown about the anomaly that it has kept. No control has tested its faults."""
     assert shrunk.result is not None, shrunk
-    faults = [op.index for op in timeline_of(shrunk.result.history).faults]
+    faults = [op.index for op in timeline_of(shrunk.result.history).causes]
     return [
         Needs(
             anomaly=anomaly.message,

@@ -9,7 +9,7 @@ from sunder.harness.core.cluster.formation import UNFORMED_SECONDS
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.nodes.mechanisms.failpoints import MECHANISM
 from sunder.harness.worlds.nodes.node import POLL_S, RunningNode
-from sunder.history.op import NEMESIS, Op
+from sunder.history.op import FIRST_START, NEMESIS, Op
 from sunder.history.recorder import Recorder
 from sunder.machine.failpoints.requests import FailpointRequest
 from sunder.nemeses.failpoint import describe_place
@@ -54,6 +54,7 @@ async def crash(
     ended = await inject((PowerLoss if isinstance(fault, PowerLossInFirstStart) else Kill)(fault.nodes))
     supervisor.ask_failpoints(fault.nodes[0], FailpointRequest("leave"))
     after: dict[str, object] = {
+        **ended.after,
         "failpoint": failpoint,
         INJECTION: f"{fault.effect} in its first start, {describe_place(failpoint)}",
     }
@@ -62,7 +63,7 @@ async def crash(
 
 def record(recorder: Recorder, fault: FirstStartFault, evidence: Evidence | None) -> None:
     """Without `evidence`, the fault was not injected."""
-    meta: dict[str, object] = {"family": fault.family, LOOKAHEAD: {}}
+    meta: dict[str, object] = {"family": FIRST_START, LOOKAHEAD: {}}
     asked = recorder.invoke(Op(NEMESIS, "invoke", tag_of(fault), None, fault, meta=meta))
     missed = (
         f"the start of {fault.nodes[0]} ended before its first process made file operation {fault.skip + 1}"

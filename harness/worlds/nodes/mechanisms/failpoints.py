@@ -31,6 +31,7 @@ from sunder.nemeses.failpoint import (
     ErrorAtFailpoint,
     FailpointFault,
     HoldAtFailpoint,
+    PowerLossAtFailpoint,
     StopAtFailpoint,
     describe_injection,
     describe_place,
@@ -178,6 +179,8 @@ class Failpoints(Mechanism):
             await asyncio.sleep(fault.hold_ns / 1e9)
         crashed = await crash()
         after[node.name] = await node.state()
+        if isinstance(fault, PowerLossAtFailpoint):
+            after["disk"] = crashed.after.get(node.name)
         if KILLED_LATE in str(crashed.after.get(node.name)):
             after[INJECTION] = f"{after[INJECTION]}; {KILLED_LATE}"
         after |= {

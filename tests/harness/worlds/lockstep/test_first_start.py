@@ -9,10 +9,13 @@ from commands import python
 from msgspec.structs import replace
 
 import sunder
+from sunder.checkers.health.steps import seen_after
 from sunder.harness.campaign import remedies
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import draw_settings
+from sunder.harness.judging.run_files import find_history
+from sunder.history.journal import read_journal
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 1 --concurrency 2 --keys 2 --seed 1 --time 0.3s --recovery-time 1s"
 
@@ -67,13 +70,37 @@ def test_a_node_that_forms_its_own_cluster_is_a_failure_only_if_the_crash_is_the
     tmp_path: Path, when: str, code: int
 ) -> None:
     words = prepare(tmp_path, f"{when}primary = ''", "kill-in-first-start").replace("--nodes 1", "--nodes 2")
+    words = words.replace("--recovery-time 1s", "--recovery-time 2s")  # longer than formation_seconds
     faults, store = tmp_path / "faults.yaml", tmp_path / "tiny_store.py"
     faults.write_text(faults.read_text().replace("n1", "n2"))
     store.write_text(store.read_text().replace("start_seconds=5", "start_seconds=5, formation_seconds=1"))
     printed = run_sunder(tmp_path, words, code)
-    assert ("No start: n2 did not join the cluster" in printed) == (code == 1)
+    assert "the cluster never formed: a write through n1 was not seen through n2 within 2 s" in printed
+    assert ("No start: " in printed) == (code == 1)
     assert "not proven minimal" not in printed
-    assert ("the cluster never formed" in printed) == (code == 255)
+
+
+@pytest.mark.slow
+def test_operations_after_the_crash_do_not_count_as_load_under_a_fault(tmp_path: Path) -> None:
+    words = prepare(tmp_path, "pass", "kill-in-first-start").replace("--time 0.3s", "--time 0.6s")
+    with (tmp_path / "faults.yaml").open("a") as faults:
+        faults.write("- {at: 200ms, nodes: n1, fault: pause, for: 100ms}\n")
+    assert "both began and succeeded while a fault was active" in run_sunder(tmp_path, words, 2)
+
+
+@pytest.mark.nightly
+def test_a_written_crash_must_happen(tmp_path: Path) -> None:
+    words = prepare(tmp_path, "pass", "kill-in-first-start", "kill-in-first-start, skip: 50")
+    assert "kill-in-first-start was not injected, because the start of n1 ended" in run_sunder(
+        tmp_path, words, 2
+    )
+
+
+@pytest.mark.nightly
+def test_a_power_loss_records_what_the_disk_has_lost(tmp_path: Path) -> None:
+    run_sunder(tmp_path, prepare(tmp_path, "pass", "power-loss-in-first-start"), 0)
+    [crash] = read_journal(find_history(tmp_path / "runs/latest")).first_crashes
+    assert "unsynced" in seen_after(crash)["n1"]
 
 
 @pytest.mark.nightly

@@ -327,6 +327,7 @@ def test_the_report_shows_where_a_thread_was_held(place: Path) -> None:
         f"{RUN} --seed 2 --time 2s --rate 60 --keys 20 --faults faults.yaml --option syncs=false", place, 1
     )
     assert re.search("a thread is held at `.*?n1 power lost", (place / "runs/latest/report.html").read_text())
+    assert re.search(r"disk.: ?\{.*?unsynced", str(read_run(place)["history"]))  # the self-test reads this
 
 
 @pytest.mark.slow

@@ -63,3 +63,6 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
         else "large values, because a trial with 2,048 bytes failed: "
     )
     assert said in " ".join(done.stdout.split())
+    assert (f"the limit for large values was {limit:,} bytes" in " ".join(done.stdout.split())) == bool(limit)
+    again = python("-m", "sunder", "replay", "runs/latest", "--plugin", "tiny_store.py", at=tmp_path)
+    assert "byte for byte" in again.stdout, again.stdout + again.stderr
