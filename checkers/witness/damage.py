@@ -15,6 +15,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.ends import AFTERMATH_SECONDS
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.health.steps import describe_failpoint
@@ -29,6 +30,7 @@ from sunder.checkers.verdict import (
     is_about_own_operations,
     reason_of,
 )
+from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE
 from sunder.nemeses.harm import TO_FILES, Harm
@@ -254,7 +256,7 @@ def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
     """Whether a stale read shows a write that is gone for good.
 
     This is so if a fault hit the node that had acknowledged the write, no node ever returned the newer value again, and
-    this node returned the older value afterwards. Returns None if only the last of these is missing.
+    this node returned the older value afterwards, in a whole cluster. Returns None if only the last of these is missing.
     """
     if anomaly.kind != "stale-read":
         return False
@@ -271,7 +273,21 @@ def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
             continue
         later = [op for op in reads if op.index > max(fault.index, write.end)]
         if not any(get_found_value(op) == get_written_value(write) for op in later if op.index >= read.index):
-            if any(op.node == write.node and get_found_value(op) == older for op in later):
+            own = (op for op in later if op.node == write.node and get_found_value(op) == older)
+            if not all(_may_meet_old_leader(history, op) for op in own):
                 return True
             answer = None
     return answer
+
+
+def _may_meet_old_leader(history: History, read: Operation) -> bool:
+    """Whether a node was cut off or frozen during a read, or just before it. Any node may pass a read on to that one."""
+    if read.invoke.meta.get("final"):
+        return False
+    timeline = timeline_of(history)
+    for each in timeline.select(Harm.CUT | Harm.FROZEN):
+        settle = timeline.find_settle(each.cause)  # it waits for the cluster before it reads any key
+        end_ns = settle.invoke.time if settle else each.possible.end_ns + AFTERMATH_SECONDS * SECOND
+        if each.possible.begin_ns <= read.end_ns and read.invoke.time < end_ns:
+            return True
+    return False

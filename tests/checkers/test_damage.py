@@ -68,6 +68,14 @@ def test_a_write_that_comes_back_was_only_read_too_early() -> None:
     assert verdict.reason.startswith("Stale read")
 
 
+@pytest.mark.parametrize(("is_settled", "kind"), [(False, "stale-read"), (True, "lost")])
+def test_an_answer_that_may_come_from_an_old_leader_proves_no_loss(is_settled: bool, kind: str) -> None:
+    pause = kill("n2").replace("kill", "pause")
+    settle = "nemesis invoke settle {}\n" if is_settled else ""
+    verdict = judged(put("x", 1, "n1"), pause, put("x", 2, "n1"), kill("n1"), settle, get("x", 1, "n1"))
+    assert [each.kind for each in verdict.anomalies] == [kind]
+
+
 def test_a_final_read_is_no_lost_write_if_only_another_read_contradicts_it() -> None:
     slow_put = "2 invoke put 2 key=x node=n1\n2 info put 2 key=x node=n1\n"
     final = get("x", 2, "n1").replace("key=x", "key=x final=true")
