@@ -291,8 +291,9 @@ class _Copies:
         """Without legible files, a node surely has no copy only if it has not received the value, or has written nothing."""
         events = self._events
         exits = [at for node in self._ledger.holders if (at := self._find_forgetting(node)) is not None]
-        reached = self._ledger.count_reached(in_files=False) - len(exits)
-        if reached < self._required and (early := self._accuse_acknowledgement()):
+        reached = self._ledger.count_reached(in_files=False)
+        # Some node has certainly received it from the client. If even that was not seen, the messages prove nothing.
+        if reached and reached - len(exits) < self._required and (early := self._accuse_acknowledgement()):
             ended = [
                 f"The process of {events[at].node} ended at {clock(events[at].at_ns)}. sunder saw it write no file "
                 "since it had received the value."

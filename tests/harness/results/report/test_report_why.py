@@ -362,6 +362,18 @@ def test_a_value_that_was_only_in_memory_accuses_the_acknowledgement() -> None:
     ]
 
 
+def test_an_acknowledgement_is_not_accused_if_even_the_request_was_illegible() -> None:
+    other = [
+        Op(2, "invoke", "put", "k9", 52, node="n1", time=500 * MS),
+        Op(2, "ok", "put", "k9", 52, node="n1", time=510 * MS),
+    ]
+    legible = [send(500, "client>n1", b"put k9 52", 501, 40_001), send(502, "n1>n3", b"copy k9 52", 503)]
+    illegible = [send(1_000, "client>n1", b"put k7 reply-to:Xk5 41", 1_001), PUT[1]]  # `k5` looks like a key
+    history = History(HISTORY.header, [*other, *HISTORY.events])
+    found = explain([*legible, *illegible, *GET], msgspec.structs.replace(LOST, witness=(2, 6)), history)
+    assert found.clues[0] == ANSWER
+
+
 def test_a_write_to_a_replaced_file_accuses_the_event_that_replaced_it() -> None:
     events = [*PUT, *GET]
     for node in ("n1", "n3"):
