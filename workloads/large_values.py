@@ -33,6 +33,9 @@ NEAR_BYTES = 64
 EVERY_MIN, MEAN_BYTES_MAX = 8, 2_048
 """One value in so many is near each boundary. Large sizes are rarer, so that each adds at most so much to the mean size."""
 
+CUT, CHANGED = "cut to", "changed after"
+"""What an answer says about a damaged value, after its number."""
+
 PREFIX = "large."
 FORM = re.escape(PREFIX) + r"(\d{1,19})\.[a-z]*"
 """A regular expression for a large value, or its beginning. The padding has no digits, so it never looks like a key or a value."""
@@ -83,5 +86,5 @@ def _read_text(text: str, bytes_max: int) -> int | str:
     pairs = enumerate(zip(text, written, strict=False))
     intact = next((at for at, (got, sent) in pairs if got != sent), min(len(text), len(written)))
     if intact == len(text):
-        return f"{number}, cut to {intact:,} of its {len(written):,} bytes"
-    return f"{number}, changed after {intact:,} of its {len(written):,} bytes"
+        return f"{number}, {CUT} {intact:,} of its {len(written):,} bytes"
+    return f"{number}, {CHANGED} {intact:,} of its {len(written):,} bytes"

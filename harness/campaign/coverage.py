@@ -1,7 +1,7 @@
 """Says what a job could have reached, and how often it did. A campaign adds these counts up."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from msgspec.structs import replace
@@ -16,10 +16,12 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.config.variation import list_choices, list_families
+from sunder.harness.core.participants.value_limit import ACKNOWLEDGED
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.history import History
-from sunder.history.op import BACKUP, MAINTENANCE
+from sunder.history.op import BACKUP, MAINTENANCE, SHORT_VALUES
+from sunder.nemeses.schedule import read_value_limit
 from sunder.nemeses.target import LEADER
 
 FAULT, FAILPOINT, SETTING, GOAL = "fault", "failpoint", "setting", "goal"
@@ -35,7 +37,7 @@ KINDS = {
     AVOIDED: "Avoided to get past a failure",
     GOAL: "Coverage goals",
 }
-"""The kinds of goals, with their titles. GOAL has the rare states of the simulator, and every `sometimes`."""
+"""The kinds of goals, with their titles. GOAL has the rare states of the simulator, every `sometimes`, and the rare settings."""
 
 REQUIRED = (FAULT, MAINTENANCE)
 """A single run leaves most of these out, so the campaign as a whole must prove each of them."""
@@ -60,7 +62,8 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
         },
         GOAL: {name: int(has_happened) for name, has_happened in result.recorded.coverage.items()}
         | {name: 0 for each in evidence for name in each.get("never", ())}
-        | {name: 1 for each in evidence for name in each.get("happened", ())},
+        | {name: 1 for each in evidence for name in each.get("happened", ())}
+        | dict(_count_rare_settings(drawn, result.history)),
     }
     if MAINTENANCE in (list_families(asked) if ALL in asked.nemesis else drawn.nemesis):
         attempts, targets = group_attempts(result.history), list_targets(make_test(drawn))
@@ -68,6 +71,20 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
     if result.verdict is Valid.UNKNOWN:  # it proves nothing
         found |= {kind: dict.fromkeys(found.get(kind, ()), 0) for kind in REQUIRED}
     return {kind: dict(counts) for kind, counts in found.items() if counts}
+
+
+def _count_rare_settings(drawn: Settings, history: History) -> Iterator[tuple[str, int]]:
+    """Few jobs have these settings, and each can be in vain."""
+    if drawn.crashed_start:
+        yield "a crash in the first start", sum(op.type == "ok" for op in history.first_crashes)
+    if drawn.large_values:
+        yield "large values", int(bool(read_value_limit(history)))
+
+
+def describe_damaged_value(history: History) -> str:
+    """Returns what the trial of large values has seen, if the database has damaged a value instead of refusing it."""
+    problems = (str(op.value) for op in history.select_observations(SHORT_VALUES))
+    return next((each for each in problems if ACKNOWLEDGED in each), "")
 
 
 def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> dict[str, int]:

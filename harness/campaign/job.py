@@ -155,6 +155,7 @@ class Job(Task, frozen=True, kw_only=True):
             proved=tuple(proved),
             gaps=gaps,
             unreached=coverage.explain_unreached_data(result.history),
+            damaged_value=coverage.describe_damaged_value(result.history),
             lines=lines,
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),

@@ -110,6 +110,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """The obligations that it has left to other jobs."""
     unreached: str = ""
     """Says why its power losses could not reach the data of the database, if that is so."""
+    damaged_value: str = ""
+    """Says how a large value came back in the trial before the job, if it was damaged."""
     lines: dict[str, str] = {}
     """An example for each template of its log lines. A valid job also lists the errors of its clients."""
     functions: dict[str, bool] | None = None

@@ -84,10 +84,12 @@ def run(
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
     if recorded.has_failed_start and not _can_start(control := replace(test, is_control_start=True)):
-        # The crash is not to blame, so the error of an ordinary start replaces this history.
+        # The crash is not to blame, so a run without it replaces this history. A written crash leaves only the error.
         if own_folder is not None:
             (own_folder / run_files.HISTORY).unlink(missing_ok=True)
-        return run(control, folder=own_folder, keeps_evidence=keeps_evidence)
+        ordinary = replace(test, crashed_start=False)
+        instead = control if ordinary.first_crashes else ordinary
+        return run(instead, folder=own_folder, progress=progress, keeps_evidence=keeps_evidence)
     if decision.verdict is not Valid.INVALID and not keeps_evidence:
         recorded = structs.replace(recorded, capture=b"", changes=b"")
     seconds = perf_counter() - began

@@ -160,18 +160,25 @@ class Formation:
             await asyncio.sleep(POLL_S)
 
     async def _first_read(self) -> None:
-        """Waits until a node answers a read, because the nodes of a new cluster may still be electing their leader."""
-        client = self.cluster.client
-        if not hasattr(client, "read") or self.cluster.test.workload.has_model:
+        """Waits until a node answers a read, because the nodes of a new cluster may still be electing their leader.
+
+        Raises NodeProblem if none does after a crash in a first start, which may be the cause.
+        """
+        client, test = self.cluster.client, self.cluster.test
+        if not hasattr(client, "read") or test.workload.has_model:
             return
+        recovery_s = Timing.of(self.database).restart_seconds + test.recovery_time_seconds
+        limit_s = max(FIRST_READ_S, recovery_s) if test.first_crashes else FIRST_READ_S
         try:
-            async with asyncio.timeout(FIRST_READ_S):
+            async with asyncio.timeout(limit_s):
                 for node in cycle(self.cluster.nodes):
                     async with aclosing(self.cluster.connection_to(lambda _, node=node: node)) as connection:
                         if await connection.answers():
                             return
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
+            if test.first_crashes:
+                raise NodeProblem(f"no node answered a read within {limit_s:g} s") from None
             self.was_unread = True
 
     async def _check_properties(self) -> None:

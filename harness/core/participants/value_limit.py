@@ -2,6 +2,9 @@
 
 The trial has a cluster of its own, which is then thrown away (execution.py). So it does no harm if an oversized value kills a
 server, or blocks its log. Its operations are those of the workload, and no checker judges them.
+
+A refusal or a crash marks the limit. So does a value that is cut short, because the client may have cut it, but sunder warns.
+Changed bytes are no limit: the run then gets values of that size, so that its checkers can report them.
 """
 
 from collections.abc import Iterator
@@ -30,6 +33,10 @@ MARGIN = 3
 """A run stays this many times below the largest size that has passed, because a request may carry two values and a key."""
 
 
+ACKNOWLEDGED = "the value was acknowledged, but came back"
+"""Begins the problem of a trial that a campaign's headline repeats."""
+
+
 class ValueLimit(Participant):
     """Records the limit of a run with large values. In the trial, it records each limit that has passed, and ends the run."""
 
@@ -49,7 +56,10 @@ class ValueLimit(Participant):
         parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]
         for size in SIZES:
             for part in parts:
-                if problem := await _Trial(session, part, size).find_problem():
+                trial = _Trial(session, part, size)
+                if problem := await trial.find_problem():
+                    if trial.damage.startswith(large_values.CHANGED):
+                        session.recorder.observe(VALUE_LIMIT, size)
                     session.recorder.observe(SHORT_VALUES, f"a trial with {size:,} bytes failed: {problem}")
                     return
             session.recorder.observe(VALUE_LIMIT, size // MARGIN)
@@ -62,6 +72,8 @@ class _Trial:
         self._session, self._workload, self._size = session, workload, size
         self._numbers = (n for n in count(FIRST + size) if len(str(large_values.pad(n, size))) == size)
         """The numbers that are written with the full size."""
+        self.damage = ""
+        """How an acknowledged value has come back, if it was damaged."""
 
     async def find_problem(self) -> str:
         """Returns "" if each value was accepted within an election timeout, came back intact, and left all nodes running."""
@@ -77,7 +89,11 @@ class _Trial:
                 return f"{write.f} took longer than an election timeout"
             for reader in first.saw if first and first.saw and is_repeatable else [node]:
                 if not await self._returns(reader, read, number):
-                    return f"{reader} did not return the value intact"
+                    return (
+                        f"{ACKNOWLEDGED} {self.damage}"
+                        if self.damage
+                        else f"{reader} did not return the value"
+                    )
         if await world.absent() or any(each.at_ns >= 0 for each in world.list_exits()):
             return "a node exited or stopped answering"
         return "" if steps else "the client has no operations on keys of sunder's choice"
@@ -102,8 +118,10 @@ class _Trial:
     async def _returns(self, node: str, read: Ask, number: int) -> bool:
         world = self._session.world
         end_ns = world.now_ns() + OWN_READ_S * SECOND + self._session.test.election_ns
-        while not _contains((await self._perform(node, read)).value, number):
+        while number not in (values := _flatten((await self._perform(node, read)).value)):
             if world.now_ns() > end_ns:
+                damaged = (str(each).partition(", ") for each in values)
+                self.damage = next((rest for first, _, rest in damaged if first == str(number)), "")
                 return False
             await world.sleep(int(POLL_S * SECOND))
         return True
@@ -120,11 +138,11 @@ class _Trial:
             return await client.perform(ask)
 
 
-def _contains(answer: Any, number: int) -> bool:
+def _flatten(answer: Any) -> list[Any]:
     """
-    >>> _contains([[3, 41]], 41), _contains(["41, cut to 30 of its 2,048 bytes"], 41)
-    (True, False)
+    >>> _flatten([[3, 41], "42, cut to 30 of its 2,048 bytes"]), _flatten(None)
+    ([3, 41, '42, cut to 30 of its 2,048 bytes'], [None])
     """
     if isinstance(answer, list | tuple):
-        return any(_contains(each, number) for each in cast("list[Any]", answer))
-    return answer == number
+        return [value for each in cast("list[Any]", answer) for value in _flatten(each)]
+    return [answer]

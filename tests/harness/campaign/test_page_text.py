@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import pytest
 from campaign_scenes import DIVERGED, LOST, MUTED, PANIC, STALE, day, green, red, summarize, trace
 from msgspec.structs import replace as change
 
@@ -115,6 +116,13 @@ def test_a_pull_request_is_compared_with_its_base_and_has_no_trend() -> None:
     s = summarize_all(calm(), [green(), red("a"), trace("a", on_base="lacks it")], base="0f9e8d")
     assert "Not in the base: Vanished." in read(find(s, "verdict"))
     assert not find(s, "trend")
+
+
+@pytest.mark.parametrize("builds_commits", [True, False])
+def test_only_a_commit_of_the_database_is_called_the_same(builds_commits: bool) -> None:
+    s = summarize_all(calm(), calm(), revision="1a2b3c4d5e6f", builds_commits=builds_commits)
+    s = replace(s, earlier=[Night(change(s.started, campaign=1), s.earlier[0].report)])
+    assert ("same commit" in read(find(s, "verdict"))) == builds_commits
 
 
 def test_the_trend_has_dates_and_commits_and_shows_killed_campaigns_and_missing_figures() -> None:

@@ -96,7 +96,9 @@ def _compare_with_previous(s: Summary) -> Markup:
         return join("No earlier campaign has results. ", _name_entries("New", s.red))
     then, now = name_commit(previous.started), name_commit(s.started)
     is_same = previous.started.revision == s.started.revision
-    commit = "" if not then else ", same commit" if is_same and now else f", {then}"
+    commit = ", same commit" if is_same and now else f", {then}"
+    if not (then and previous.started.builds_commits):  # otherwise, the revision is only that of sunder
+        commit = ""
     link = el("a", f"Campaign {previous.started.campaign}", href=file_of(previous.started.campaign))
     verdict = previous.report.verdict.replace("-", " ")
     was = f"was {verdict}{' too' if previous.report.verdict is s.verdict else ''}"
@@ -169,6 +171,11 @@ def _advise(s: Summary) -> tuple[Markup, str]:
     reasons = (each for each in s.entries if each.is_reason and each.status == "new" and s.worse)
     if entry := next(iter([*reasons, *s.unproved]), None):
         return handle(entry)
+    if s.damaged_value:
+        return say(
+            "Declare the largest value that the database must keep: `tolerance: {value_bytes_max: BYTES}`. "
+            "A damaged value is then a failure."
+        )
     if any(each.warning for each in s.catches):
         return say(
             "Remove the cause that the headline names, or raise `--budget`. `self_test: 0` turns the self-test off."

@@ -66,7 +66,8 @@ def record(recorder: Recorder, fault: FirstStartFault, evidence: Evidence | None
     meta: dict[str, object] = {"family": FIRST_START, LOOKAHEAD: {}}
     asked = recorder.invoke(Op(NEMESIS, "invoke", tag_of(fault), None, fault, meta=meta))
     missed = (
-        f"the start of {fault.nodes[0]} ended before its first process made file operation {fault.skip + 1}"
+        f"the start of {fault.nodes[0]} ended before its first process made file operation {fault.skip + 1} "
+        "(if that process is a shell, let it `exec` the server)"
     )
     recorder.complete(
         asked.complete_as("ok", evidence) if evidence else asked.complete_as("fail", error=missed)

@@ -34,10 +34,10 @@ def run_sunder(place: Path, words: str, code: int) -> str:
     return done.stdout
 
 
-def prepare(place: Path, give_up: str, *faults: str) -> str:
+def prepare(place: Path, give_up: str, *faults: str, start_seconds: int = 5) -> str:
     code = Path(__file__).with_name("tiny_store.py").read_text()
     code = code.replace("    values, lock = {}, threading.Lock()\n", MARKS_FORMAT.replace("GIVE_UP", give_up))
-    code = code.replace("port = PORT", "port, timing = PORT, sunder.Timing(start_seconds=5)")
+    code = code.replace("port = PORT", f"port, timing = PORT, sunder.Timing(start_seconds={start_seconds})")
     (place / "tiny_store.py").write_text(code)
     (place / "faults.yaml").write_text(
         "".join(f"- {{at: 0s, nodes: n1, fault: {each}}}\n" for each in faults)
@@ -86,6 +86,25 @@ def test_operations_after_the_crash_do_not_count_as_load_under_a_fault(tmp_path:
     with (tmp_path / "faults.yaml").open("a") as faults:
         faults.write("- {at: 200ms, nodes: n1, fault: pause, for: 100ms}\n")
     assert "both began and succeeded while a fault was active" in run_sunder(tmp_path, words, 2)
+
+
+@pytest.mark.nightly
+def test_a_node_that_opens_its_port_but_never_answers_is_a_failure(tmp_path: Path) -> None:
+    listens = "port = __import__('socket').create_server(('', PORT)); threading.Event().wait()"
+    printed = run_sunder(tmp_path, prepare(tmp_path, listens, "kill-in-first-start", start_seconds=99), 1)
+    assert "No start: no node answered a read within 61 s" in printed
+
+
+@pytest.mark.nightly
+def test_a_client_that_cannot_read_new_keys_gets_a_run_without_the_crash(tmp_path: Path) -> None:
+    words = prepare(tmp_path, "pass", start_seconds=99).replace(
+        "--faults faults.yaml", "--nemesis none --crashed-start"
+    )
+    store = tmp_path / "tiny_store.py"
+    refuses = "def read(self, key):\n            if key == 'ready': raise sunder.Definite('no such row')\n"
+    store.write_text(store.read_text().replace("def read(self, key):\n", refuses))
+    run_sunder(tmp_path, words, 0)
+    assert not read_journal(find_history(tmp_path / "runs/latest")).first_crashes
 
 
 @pytest.mark.nightly

@@ -58,7 +58,7 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
     assert done.returncode == 0, done.stdout + done.stderr
     assert read_value_limit(read_journal(find_history(tmp_path / "runs/latest"))) == limit
     said = (
-        "larger values, because a trial with 8,192 bytes failed: n1 did not return the value intact"
+        "larger values, because a trial with 8,192 bytes failed: the value was acknowledged, but came back cut to 5,000"
         if limit
         else "large values, because a trial with 2,048 bytes failed: "
     )
@@ -66,3 +66,33 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
     assert (f"the limit for large values was {limit:,} bytes" in " ".join(done.stdout.split())) == bool(limit)
     again = python("-m", "sunder", "replay", "runs/latest", "--plugin", "tiny_store.py", at=tmp_path)
     assert "byte for byte" in again.stdout, again.stdout + again.stderr
+
+
+def change_values(place: Path, how: str) -> None:
+    code = Path(__file__).with_name("tiny_store.py").read_text()
+    sent = f"{how} if isinstance(value, str) else value"
+    (place / "tiny_store.py").write_text(code.replace("key, value)\n\n", f"key, {sent})\n\n"))
+
+
+@pytest.mark.nightly
+def test_changed_bytes_are_a_failure_and_no_limit(tmp_path: Path) -> None:
+    change_values(tmp_path, "value[:600] + value[600:].upper()")
+    words = RUN.replace("--faults faults.yaml", "--nemesis none --large-values")
+    done = python("-m", "sunder", *words.split(), at=tmp_path)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "changed after 600 of its" in " ".join(done.stdout.split())
+
+
+@pytest.mark.nightly
+def test_a_campaign_warns_of_cut_values_and_names_a_crash_that_never_happened(tmp_path: Path) -> None:
+    change_values(tmp_path, "value[:5000]")
+    store = tmp_path / "tiny_store.py"
+    store.write_text(store.read_text().replace("; python3", "; timeout 1d python3"))
+    defaults = "system: tiny, world: lockstep, nodes: 1, time: 1s, nemesis: none, large_values: true, crashed_start: true"
+    (tmp_path / "night.yaml").write_text(f"defaults: {{{defaults}}}\nworkloads: register\nseeds: 1\n")
+    done = python("-m", "sunder", "campaign", "night.yaml", "--plugin", "tiny_store.py", at=tmp_path)
+    assert done.returncode == 0, done.stdout + done.stderr
+    summary = json.loads((tmp_path / "runs/night/summary.json").read_text())
+    assert "Large values may lose data, because a trial with 8,192 bytes failed" in summary["text"]
+    assert "a crash in the first start" in str(summary["never"])
+    assert "value_bytes_max" in (tmp_path / "runs/night/index.html").read_text()
