@@ -64,9 +64,8 @@ UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
 UNAIMED = "which was unknown"
 UNSEEN = "its probes showed no effect"
 ONLY_KILLED = "the nodes died, but their files lost nothing, as after a kill"
-NO_PACKETS = (
-    "it hit no packet of the database, so these nodes talk by another path, such as a proxy, or not at all"
-)
+NO_PACKETS = "it hit no packet of the database"
+BYPASSED = f"{NO_PACKETS}, so these nodes talk by another path, such as a proxy, or not at all"
 
 
 ON_LINKS = (HealPartition, RestoreLinks)
@@ -375,7 +374,7 @@ def _explain_bypass(history: History, fault: Operation) -> str:
     ends = {node for link in list_links(fault) for node in link}
     snapshots = select_snapshots(history, fault.index, end.end)
     disturbed = any(ends & {*snapshot.state.processes} for snapshot in snapshots)
-    return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else NO_PACKETS
+    return "" if disturbed or end.invoke.time - fault.end_ns < QUIET_NS else BYPASSED
 
 
 # Faults that ended before their heal

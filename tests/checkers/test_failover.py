@@ -53,12 +53,13 @@ def judge(*words: Any, **more: Any) -> list[str]:
     return [each.message for each in find_missed_failovers(history, Excuses(history))]
 
 
-def pair(process: str, f: str, value: Any, time: int) -> list[Op]:
-    return [Op(process, each, f, value=value, time=time) for each in ("invoke", "ok")]
+def pair(process: str, f: str, value: Any, time: int, **more: Any) -> list[Op]:
+    return [Op(process, each, f, value=value, time=time, **more) for each in ("invoke", "ok")]
 
 
 def test_a_crash_in_the_first_start_leaves_the_cluster_settled_for_the_first_fault() -> None:
-    assert judge(HUNG, BOTH, before=pair("nemesis", "kill-in-first-start", {"nodes": ["n2"]}, 0))
+    crash = pair("nemesis", "kill-in-first-start", {"nodes": ["n2"]}, 0, meta={"family": "first-start"})
+    assert judge(HUNG, BOTH, before=crash)
 
 
 @pytest.mark.parametrize(("fault", "state"), [(DEAF, "deaf"), (HUNG, "hung-disk")])

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from test_episodes import FAILED, S, call, inject, probe, start, step, tell
 
-from sunder.checkers.health.faults import NO_PACKETS, faults_without_effect, find_unhealed_families
+from sunder.checkers.health.faults import BYPASSED, faults_without_effect, find_unhealed_families
 from sunder.checkers.running import run_checker
 from sunder.history.op import Op
 
@@ -40,7 +40,7 @@ CUT, CUT_OFF = step(1, "partition", takes=1, blocked=[["n1", "n2"]]), step(1, "c
 RECONNECT, UNUSED = step(3, "reconnect-clients"), "no client used n1 during this time"
 
 MISSES = {
-    "no packet in two seconds": (NO_PACKETS, CUT, step(4, "heal-partition", seen={"fired": 0})),
+    "no packet in two seconds": (BYPASSED, CUT, step(4, "heal-partition", seen={"fired": 0})),
     "no packet in less time": ("", CUT, step(3.999, "heal-partition", takes=1, seen={"fired": 0})),
     "a client uses the node": ("", CUT_OFF, call(2), RECONNECT),
     "a client uses another node": (UNUSED, CUT_OFF, call(2, client=1), RECONNECT),
@@ -186,7 +186,11 @@ def test_only_families_with_an_active_fault_are_unhealed_and_a_backup_is_no_faul
     assert find_unhealed_families(tell(*steps, families=("kill", "pause", "backup"))) == ["pause"]
 
 
-def test_a_crash_in_the_first_start_proves_its_family_only_if_the_user_wrote_it() -> None:
-    crash = step(0, "kill-in-first-start", "n1")
+def test_a_crash_in_the_first_start_does_not_prove_that_failpoints_work_under_load() -> None:
+    crash = step(0, "kill-in-first-start", "n1", family="first-start")
     assert "no such fault was injected" in explain("fault:failpoint", crash)
-    assert explain("fault:failpoint", crash, config={"faults": "faults.yaml"}) == ""
+
+
+def test_a_short_fault_without_packets_suggests_no_proxy() -> None:
+    text = explain("fault:partition", CUT, step(2.1, "heal-partition", seen={"fired": 0}))
+    assert text.endswith("it hit no packet of the database)")
