@@ -1,11 +1,13 @@
-"""Two bugs of etcd 3.7, on three local nodes.
+"""Three bugs of etcd 3.7, on three local nodes.
 
 python etcd_alone.py PATH_OF_ETCD refused     # a refused change of a member takes effect after a restart
 python etcd_alone.py PATH_OF_ETCD crash       # one transaction stops all members for good
+python etcd_alone.py PATH_OF_ETCD silent      # a silent connection keeps a member from stopping
 """
 
 import json
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -88,9 +90,28 @@ def crash():
     print("serves after a restart:", start(*NAMES))
 
 
+def silent():
+    follower = next(name for name in NAMES if not is_leader(name))
+    process, port = running[follower], 23700 + NAMES.index(follower)
+    with socket.create_connection(("127.0.0.1", port)):
+        time.sleep(1)
+        process.terminate()
+        time.sleep(60)
+        print("60 s after SIGTERM, the member still runs:", process.poll() is None)
+        print("it serves clients:", "error" not in ask(follower, "kv/range", {"key": "YQ=="}))
+    began = time.monotonic()
+    process.wait()
+    print(f"it exits {time.monotonic() - began:.1f} s after the connection has closed")
+
+
+def is_leader(name):
+    status = ask(name, "maintenance/status", {})
+    return status["leader"] == status["header"]["member_id"]
+
+
 try:
     start(*NAMES)
-    {"refused": refused, "crash": crash}[BUG]()
+    {"refused": refused, "crash": crash, "silent": silent}[BUG]()
 finally:
     for each in running.values():
         each.kill()
