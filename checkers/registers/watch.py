@@ -277,7 +277,7 @@ def _explain_idle_watches(history: History, answers: list[WatchAnswer]) -> str:
         why = "".join(f" ({error})" for error, _ in errors.most_common(1))
         return f"only the final watches delivered changes{why}: check the client's `watch` and `stream`"
     if delivering and all(each.stream and each.op.meta.get("opened") for each in delivering):
-        return "streams delivered changes only when they were opened: let `stream` yield later changes too"
+        return "streams delivered changes only when they were opened: let `stream` yield later changes too, or use fewer keys"
     return ""
 
 

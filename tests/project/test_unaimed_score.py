@@ -19,6 +19,7 @@ def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_othe
         Run(release="etcd-3.5.2", verdict="invalid", campaign=number, signs=frozenset(signs.split()))
         for number, signs in (
             (1, "member-behind failpoint audit_lag"),  # another bug explains this too
+            (1, "member-behind failpoint stray-file"),  # its files point to another cause
             (2, "member-behind kill"),
             (2, "member-behind failpoint"),
         )
@@ -28,4 +29,4 @@ def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_othe
     assert "found 1 of the 13 bugs" in readme
     assert "| a member skips a write | 1 of 5 on 3.5.2 |" in page
     assert "| a single node loses a write | no crash met its window, so it needs more runs |" in page
-    assert "| etcd 3.5.2 | 50 | 4,000 | 0 | 3 | 0 | 3 | 1 | 0 |" in page
+    assert "| etcd 3.5.2 | 50 | 4,000 | 0 | 4 | 0 | 4 | 2 | 0 |" in page
