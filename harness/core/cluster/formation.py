@@ -258,9 +258,8 @@ class Formation:
     def _find_limit_seconds(self, *subjects: str, own: float = 0) -> float:
         """Returns how long to wait. By default, the wait's `own` limit is the time in which a cluster must form."""
         own = own or Timing.of(self.database).formation_seconds
-        if (
-            self.first is None
-        ):  # nothing is overdue before the run, but a node may have to recover from a crash
+        if self.first is None:
+            # Nothing is overdue before the run, but a node may have to recover from a crash.
             test = self.cluster.test
             return max(own, test.recovery_time_seconds) if test.first_crashes else own
         return self.cluster.patience.find_limit_ns(own * 1e9, *subjects) / 1e9

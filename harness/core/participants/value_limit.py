@@ -32,7 +32,6 @@ SIZES = tuple(1 << power for power in range(11, 19))
 MARGIN = 3
 """A run stays this many times below the largest size that has passed, because a request may carry two values and a key."""
 
-
 ACKNOWLEDGED = "the value was acknowledged, but came back"
 """Begins the problem of a trial that a campaign's headline repeats."""
 
