@@ -140,6 +140,11 @@ class History:
         """Whether compiled kernels save CPU time for this history."""
         return compiled.worthwhile(len(self.events))
 
+    @property
+    def prefers_columns(self) -> bool:
+        """Whether `columns` is the cheaper way to read the operations, because no object exists for each of them yet."""
+        return self.suits_kernels and ("columns" in vars(self) or "operations" not in vars(self))
+
     @cached_property
     def operations(self) -> tuple[Operation, ...]:
         """All operations in the order of invocation. Raises Malformed if a completion has no invocation."""
@@ -155,7 +160,7 @@ class History:
         """The clients' operations of the whole run at a coarse grain. Nested operations are left out."""
         timeline = Timeline()
         with suppress(compiled.NoColumns):
-            if self.suits_kernels and "client" not in vars(self):
+            if self.prefers_columns:
                 timeline.extend_by_columns(self.columns)
                 return timeline
         timeline.extend(o for o in self.client if o.parent is None)

@@ -172,3 +172,17 @@ def without_gc() -> Generator[None]:
     finally:
         if enabled:
             gc.enable()
+
+
+GARBAGE_OBJECTS = 2_000_000
+
+
+@contextlib.contextmanager
+def with_rare_gc() -> Generator[None]:
+    """Collects garbage only after many new objects. Checkers build large structures, and leave little garbage."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(GARBAGE_OBJECTS)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)

@@ -28,12 +28,12 @@ from sunder.history import journal
 from sunder.history.formats import catalog, edn
 from sunder.history.formats.catalog import GUESS, FormatOptions
 from sunder.history.formats.data_types import DATA_TYPES
-from sunder.history.formats.meaning import Reading
+from sunder.history.formats.meaning import Reading, doubt_guess
 from sunder.history.formats.notations import IGNORE
 from sunder.history.history import History, Malformed
 from sunder.history.limits import printable, short
 from sunder.history.op import Header
-from sunder.history.stored import Stored
+from sunder.history.stored import Stored, with_rare_gc
 from sunder.history.stream import find_windowed_header
 
 SUNDER = "sunder"
@@ -264,6 +264,7 @@ Show = Callable[[str], None]
 """A function that shows the progress to the user."""
 
 
+@with_rare_gc()
 def check_file(
     path: Path,
     checkers: Sequence[str] = (),
@@ -353,8 +354,8 @@ def check_history(
     decides. So it is if the anomalies may come from a wrong guess.
     """
     result = _check_readings(found, checkers, around, waived)
-    if found.excuse and result.verdict is Valid.INVALID:
-        return build_result(_leave_open(result.checks, found.excuse), found.history, reading=found)
+    if result.verdict is Valid.INVALID and found.is_guessed and (doubt := doubt_guess(found)):
+        return build_result(_leave_open(result.checks, doubt), found.history, reading=found)
     return result
 
 

@@ -5,13 +5,14 @@ reported as not judged. `note_parts` runs before any notation is converted, and 
 """
 
 import re
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Any, cast
 
 from sunder.history.formats.edn import Tagged
 from sunder.history.formats.events import Events, Scalar, scalar, scalar_text
-from sunder.history.formats.notations import field
+from sunder.history.formats.notations import Steps, field
 from sunder.history.op import Op
 
 _ACKNOWLEDGMENT = re.compile(r"(\w+[-_])?ok|done|success|ack", re.IGNORECASE)
@@ -28,19 +29,31 @@ ITEMS_MAX = 16
 
 def note_parts(events: Events) -> None:
     """Notes the parts of each answer that its request does not have, in `events.more`."""
-    running: dict[int | str, list[Any]] = {}
+    running = defaultdict[int | str, list[Any]](list)
     """The open requests of each process. If the file names no processes, there may be several."""
-    for row in events.clients():
-        requests, value = running.setdefault(events.process[row], []), events.value[row]
+    for row in events.clients:
+        requests, value = running[events.process[row]], events.value[row]
         if events.type[row] == "invoke":
             requests.append(value)
             continue
         asked = requests.pop(requests.index(value) if value in requests else -1) if requests else value
-        if events.type[row] == "ok" and (isinstance(value, bool) or value != asked):
+        is_new = events.type[row] == "ok" and (value != asked or isinstance(value, bool))
+        if is_new and not _is_seen_whole(events.f[row], asked, value):
             sent = _count_words(asked)
             parts = [(name, word) for name, word in _list_words(value) if not _take(sent, word)]
             if parts and not (isinstance(value, str) and _ACKNOWLEDGMENT.fullmatch(value)):
                 events.more.setdefault(row, {})["parts"] = parts
+
+
+def _is_seen_whole(f: str, asked: Any, answer: Any) -> bool:
+    """Whether no conversion can drop a part of this answer. That is so for `Steps`, and for a read of one integer."""
+    if type(answer) is Steps:
+        return True
+    match f, asked, answer:
+        case "read", [key, None], [same, value]:
+            return key == same and type(value) is int
+        case _:
+            return f == "read" and asked is None and type(answer) is int
 
 
 def list_unjudged(f: str, more: dict[str, Any], asked: Op, done: Op) -> Iterator[str]:
@@ -49,44 +62,55 @@ def list_unjudged(f: str, more: dict[str, Any], asked: Op, done: Op) -> Iterator
         yield field("error")
     if "parts" not in more:
         return
-    kept = _count_words([done.value, done.key, more.get("versions")]) - _count_words(
-        asked.value if asked.f == "txn" else None
-    )
+    kept = _count_words([done.value, done.key, more.get("versions")])
+    for _, word in _list_words(asked.value if asked.f == "txn" else None):
+        _take(kept, word)
     for name, word in more["parts"]:
         if not _take(kept, word):
             yield f"the values that :{f[:40]} returns" if name is None else field(name)
 
 
-def _list_words(value: Any, name: Any = None) -> Iterator[tuple[Any, str]]:
-    """Yields the words of all parts, each with the name of its field. Words survive the conversion of a value to text."""
+def _list_words(value: Any, name: Any = None) -> list[tuple[Any, str]]:
+    """Returns the words of all parts, each with the name of its field. Words survive the conversion of a value to text."""
+    words: list[tuple[Any, str]] = []
     match value:
+        case list() | tuple():
+            items: Any = value
+            is_collection = len(items) > ITEMS_MAX and _SINGLE.issuperset(map(type, items))
+            for each in items[:ITEMS_MAX] if is_collection else items:
+                if type(each) is int:  # most parts are, and the general case would take half of all reading
+                    words.append((name, str(abs(each))))
+                elif each is not None:
+                    words += _list_words(each, name)
         case None:
             pass
         case dict():
             for inner, each in cast("dict[Any, Any]", value).items():
-                yield from _list_words(each, inner)
-        case list() | tuple():
-            items = cast("list[Any]", value)
-            is_collection = len(items) > ITEMS_MAX and _SINGLE.issuperset(map(type, items))
-            for each in items[:ITEMS_MAX] if is_collection else items:
-                if type(each) is int:  # most parts are, and the general case would take half of all reading
-                    yield name, str(abs(each))
-                else:
-                    yield from _list_words(each, name)
+                words += _list_words(each, inner)
         case Tagged():
-            yield from _list_words(value.value, name)
+            return _list_words(value.value, name)
         case _:
             text = str(int(value) if isinstance(value, float) and value.is_integer() else value)
-            yield from ((name, word) for word in _WORD.findall(_ESCAPE.sub(" ", text).lower()))
+            return [(name, word) for word in _split_words(text)]
+    return words
 
 
-def _count_words(value: Any) -> Counter[str]:
-    return Counter(word for _, word in _list_words(value))
+@lru_cache(maxsize=1024)
+def _split_words(text: str) -> list[str]:
+    return _WORD.findall(_ESCAPE.sub(" ", text).lower())
 
 
-def _take(words: Counter[str], word: str) -> bool:
-    words[word] -= 1
-    return words[word] >= 0
+def _count_words(value: Any) -> dict[str, int]:
+    counts: dict[str, int] = {}  # creating a Counter takes longer than counting
+    for _, word in _list_words(value):
+        counts[word] = counts.get(word, 0) + 1
+    return counts
+
+
+def _take(counts: dict[str, int], word: str) -> bool:
+    """Removes the word once. Returns False if none is left."""
+    counts[word] = counts.get(word, 0) - 1
+    return counts[word] >= 0
 
 
 def compare_steps(asked: list[Any], done: list[Any]) -> str:
@@ -100,7 +124,7 @@ def compare_steps(asked: list[Any], done: list[Any]) -> str:
     if len(done) != len(asked):
         return f"it has {len(done)} {'of' if len(done) < len(asked) else 'instead of'} {len(asked)} steps"
     for step, other in zip(asked, done, strict=True):
-        if step[:2] != other[:2] or (step[0] != "r" and step[2] not in (None, other[2])):
+        if step != other and (step[:2] != other[:2] or (step[0] != "r" and step[2] is not None)):
             return f"it has {_show_step(other)} instead of {_show_step(step)}"
     return ""
 
@@ -121,16 +145,15 @@ def find_unmatched_reads(ops: Iterable[Op], initial: Any) -> str:
     """
     written, shown = set[Scalar](), set[Scalar]()
     for op in ops:
-        values = _as_list(op.value)
         if op.f == "append":  # reads return the joined texts
             return ""
         if op.f == "txn" and op.type in ("invoke", "ok"):
-            for f, _, value in values:
+            for f, _, value in op.value:
                 (shown if f == "r" else written).update(_as_list(value))
         elif op.type == "invoke" and op.f in ("put", "cas", "add", "enqueue"):
-            written.add(values[-1])
+            written.add(_as_list(op.value)[-1])
         elif op.type == "ok" and op.f in ("get", "read", "dequeue", "drain"):
-            shown.update(values)
+            shown.update(_as_list(op.value))
     first = cast("dict[Any, Any]", initial).values() if isinstance(initial, dict) else [initial]
     shown -= {None, "", scalar(""), *(each for each in first if isinstance(each, int | str))} - written
     if len(shown) == 1 and all(isinstance(each, int) for each in shown | written):

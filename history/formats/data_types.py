@@ -8,8 +8,8 @@ from typing import Any, cast
 import msgspec
 
 from sunder.history.formats.edn import Keyword, text_of
-from sunder.history.formats.events import Scalar, is_pair, scalar
-from sunder.history.formats.notations import STEPS, token
+from sunder.history.formats.events import INT64_MAX, Scalar, is_pair, scalar
+from sunder.history.formats.notations import STEPS, Steps, token
 from sunder.history.history import Malformed
 
 
@@ -44,6 +44,8 @@ class DataType(msgspec.Struct, frozen=True):
 def key_of(value: Any) -> Scalar:
     """Converts a key. Simple words are not changed. The keys 7 and "7" become equal. This does no harm, because no
     history uses both."""
+    if type(value) is int and -INT64_MAX <= value <= INT64_MAX:
+        return value
     plain = isinstance(value, str) and not isinstance(value, Keyword) and value.isalnum() and len(value) < 19
     if plain and value not in ("nil", "true", "false"):
         return str(value)
@@ -132,6 +134,8 @@ def _count(value: Any) -> int:
 
 def _steps(value: Any) -> list[Any]:
     """The steps `[f key value]` of a transaction."""
+    if type(value) is Steps:
+        return value.copy()  # a plain list
     if not isinstance(value, list):
         raise _wrong("a transaction is a list of steps [f key value]", value)
     steps: list[Any] = []

@@ -1,7 +1,11 @@
-"""Reads and writes EDN, the data format of Jepsen's histories (github.com/edn-format/edn)."""
+"""Reads and writes EDN, the data format of Jepsen's histories (github.com/edn-format/edn).
 
+Vectors become Python lists, and maps become dicts. The classes below stand for what Python lacks.
+"""
+
+import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from fractions import Fraction
 from math import isnan
 from typing import Any, NoReturn, cast
@@ -22,8 +26,8 @@ class Symbol(str):
     __slots__ = ()
 
 
-class Vector(list[Any]):
-    """A vector, `[...]`. Lists, `(...)`, become plain Python lists."""
+class List(list[Any]):
+    """A list, `(...)`."""
 
     __slots__ = ()
 
@@ -173,11 +177,11 @@ def read_edn(text: str, at: int) -> tuple[Any, int]:  # noqa: PLR0912  one loop,
 def _collection(text: str, at: int, token: str, items: list[Any]) -> Any:
     match token:
         case "[":
-            return Vector(items)
+            return items
         case "#{":
             return Set(items)
         case "(":
-            return items
+            return List(items)
         case _:
             if len(items) % 2:
                 wrong(text, at, "a key of a map has no value")
@@ -221,7 +225,7 @@ _ATOMS: dict[str, Callable[[str], Any]] = {
     "keyword": Keyword,
     "number": int,
     "string": unescape_string,
-    "numbers": lambda numbers: Vector(map(int, numbers.split())),
+    "numbers": lambda numbers: list(map(int, numbers.split())),
     "char": _char,
 }
 
@@ -245,6 +249,77 @@ def _word(text: str, at: int, word: str) -> Any:
     except (ValueError, ZeroDivisionError):
         pass
     wrong(text, at, f"{word[:40]} is not a number")
+
+
+_STRING = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+
+
+def _match_collection(depth: int) -> str:
+    inner = f"|{_match_collection(depth - 1)}" if depth > 1 else ""
+    return rf'[\[({{](?:[^][(){{}}";\\]++{inner}|{_STRING})*+[])}}]'
+
+
+VALUE = rf"(?:#?{_match_collection(depth=6)}|(?![#^]){_WORD}|{_STRING})"
+"""A pattern that finds the end of most values without reading them. It does not check that they are valid."""
+
+
+def read_values(texts: Sequence[str]) -> list[Any] | None:
+    """Reads many texts that match VALUE, several times faster than `read_edn`, and with the same results.
+
+    Returns None if a text is damaged or has a rare notation, such as a tag or a fraction. `read_edn` then reads it, or
+    says what is wrong.
+
+    Vectors of integers are nearly JSON, and Python's JSON decoder is compiled. So this function rewrites all other tokens
+    for that decoder, and lets its hooks restore them.
+
+    >>> read_values(['[[:r 1 nil] [:w 2 "a"]]', "{:from 1, :to #{2 3}}"])
+    [[['r', 1, None], ['w', 2, 'a']], {'from': 1, 'to': [2, 3]}]
+    """
+    text, tokens = " ".join(texts), _JsonTokens()
+    if _TOO_MANY_DIGITS in text.translate(_TO_ZEROS):
+        return None
+    parts = _NOT_JSON.split(text)
+    try:
+        parts[1::2] = map(tokens.__getitem__, parts[1::2])
+        items = ",".join("".join(parts).replace(",", " ").split()).replace("[,", "[").replace(",]", "]")
+        values = json.loads(f"[{items}]", parse_float=tokens.atoms.__getitem__, object_hook=_restore_brackets)
+    except (Malformed, ValueError, KeyError):
+        return None
+    return values if len(values) == len(texts) else None
+
+
+_NOT_JSON = re.compile(rf"((?=[^][0-9 ,])(?:#?{{|[}}()]|{_STRING}|{_WORD}))")
+_TO_ZEROS = str.maketrans("123456789", "0" * 9)
+_TOO_MANY_DIGITS = "0" * limits.DIGITS_MAX
+
+
+class _JsonTokens(dict[str, str]):
+    """Translates tokens of EDN to JSON.
+
+    A collection other than a vector becomes an object with both brackets as keys. A keyword, a string or another atom
+    becomes a float, which `atoms` maps back to the atom. The float is negative, so that it cannot continue a number.
+    """
+
+    def __init__(self) -> None:
+        super().__init__({"nil": "null"})
+        for opened, closed in _ENDS.items():
+            self[opened], self[closed] = f'{{"{opened}":[', f'] "{closed}":0}} '
+        self.atoms: dict[str, Any] = {}
+
+    def __missing__(self, token: str) -> str:
+        atom, end = read_edn(token, 0)
+        if end < len(token) or token.startswith(("#", "^")):
+            raise KeyError(token)
+        number = f"-{len(self.atoms)}.0"
+        self.atoms[number], self[token] = atom, f"{number} "
+        return self[token]
+
+
+def _restore_brackets(found: dict[str, Any]) -> Any:
+    opened, closed = found
+    if _ENDS[opened] != closed:
+        raise KeyError(closed)
+    return _collection("", 0, opened, found[opened])
 
 
 def text_of(value: Any) -> str:  # noqa: PLR0912  one case for each type
@@ -274,10 +349,10 @@ def text_of(value: Any) -> str:  # noqa: PLR0912  one case for each type
             return _join_items("{", (each for pair in value for each in pair), "}")
         case Set() | set() | frozenset():
             return _join_items("#{", cast("Iterable[Any]", value), "}")
-        case Vector() | tuple():
+        case List():
+            return _join_items("(", value, ")")
+        case list() | tuple():
             return _join_items("[", cast("Iterable[Any]", value), "]")
-        case list():
-            return _join_items("(", cast("list[Any]", value), ")")
         case _:
             raise TypeError(f"{type(value).__name__} cannot be written as EDN")
 

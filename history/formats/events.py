@@ -1,15 +1,17 @@
 """The events in a file from another tool, before they are interpreted."""
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import accumulate, chain, count
 from math import inf
+from operator import sub
 from typing import Any, Literal, TypeGuard, cast
 
 import msgspec
 from msgspec import UNSET
 
-from sunder.history.formats.edn import SPACE, Set, Tagged, Vector, text_of
+from sunder.history.formats.edn import SPACE, Set, Tagged, text_of
+from sunder.history.op import NEMESIS
 
 TYPES = ("invoke", "ok", "fail", "info")
 
@@ -19,7 +21,7 @@ INT64_MAX = 2**63 - 1
 class Events:
     """Stores events as columns. `more` holds the rare fields of an event: such as `key`, `error` and `node`."""
 
-    __slots__ = ("dropped", "f", "line", "more", "process", "time", "timed", "type", "value")
+    __slots__ = ("clients", "dropped", "f", "line", "more", "process", "time", "timed", "type", "value")
 
     def __init__(self, line: Callable[[int], int]) -> None:
         """`line` converts the position of an event to its line number, which starts at 1."""
@@ -31,6 +33,8 @@ class Events:
         self.value: list[Any] = []
         self.time: list[int] = []
         self.more: dict[int, dict[str, Any]] = {}
+        self.clients: list[int] = []
+        """The positions of all events that belong to clients."""
         self.line: Callable[[int], int] = line
         self.dropped: set[str] = set()
         """Describes each part of the answers that no checker will see, such as `the field :ttl of answers`."""
@@ -43,15 +47,42 @@ class Events:
     ) -> None:
         if more:
             self.more[len(self.type)] = more
+        if process != NEMESIS:
+            self.clients.append(len(self.type))
         self.process.append(process)
         self.type.append(type)
         self.f.append(f)
         self.value.append(value)
         self.time.append(time)
 
-    def clients(self) -> Iterator[int]:
-        """Returns the positions of all events that belong to clients."""
-        return (i for i, process in enumerate(self.process) if process != "nemesis")
+    def extend(
+        self,
+        process: Iterable[int],
+        type: Iterable[str],
+        f: Iterable[str],
+        value: Iterable[Any],
+        time: Iterable[int],
+    ) -> None:
+        """Adds many events of clients. Each argument is a column."""
+        first = len(self)
+        self.process += process
+        self.type += type
+        self.f += f
+        self.value += value
+        self.time += time
+        self.clients += range(first, len(self))
+
+    def select(self, type: str, names: Container[str] | None = None) -> list[int]:
+        """Returns the positions of the clients' events of this type. With `names`, only of these operations."""
+        types, f = self.type, self.f
+        return [row for row in self.clients if types[row] == type and (names is None or f[row] in names)]
+
+    def get_values(self, rows: Iterable[int]) -> Iterator[Any]:
+        return map(self.value.__getitem__, rows)
+
+    def list_names(self) -> set[str]:
+        """Returns the names of the clients' operations."""
+        return set(map(self.f.__getitem__, self.clients))
 
 
 SHUFFLED = 0.1
@@ -62,9 +93,10 @@ one after the other. Smaller jumps are normal, because several threads write one
 def chronological(events: Events) -> Events:
     """Sorts the events by time if the file contains the logs of several clients, one after the other. Otherwise,
     returns them unchanged."""
-    latest = accumulate(events.time, max)
-    jump = max((last - time for last, time in zip(latest, events.time, strict=True)), default=0)
-    if jump <= SHUFFLED * (max(events.time, default=0) - min(events.time, default=0)):
+    if events.time == sorted(events.time):
+        return events
+    jump = max(map(sub, accumulate(events.time, max), events.time))
+    if jump <= SHUFFLED * (max(events.time) - min(events.time)):
         return events
     calls: list[list[int]] = []
     running: dict[int | str, list[int]] = {}
@@ -123,7 +155,7 @@ def clients_of(names: Iterable[int | str], calls: Iterable[tuple[float, float | 
 
 
 def is_pair(value: Any) -> TypeGuard[list[Any]]:
-    return isinstance(value, list) and len(cast("list[Any]", value)) == 2
+    return isinstance(value, list) and len(value) == 2  # pyright: ignore[reportUnknownArgumentType]  a cast would cost a call
 
 
 def filled_fields(value: Any) -> set[Any]:
@@ -191,7 +223,7 @@ def scalar(value: Any) -> Scalar:
     that 1, 1.0 and true remain different, and so do :a and "a".
 
     >>> from sunder.history.formats.edn import Keyword
-    >>> [scalar(v) for v in (1, True, 1.0, Keyword("a"), "a", ":a", Vector([1, None]))]
+    >>> [scalar(v) for v in (1, True, 1.0, Keyword("a"), "a", ":a", [1, None])]
     [1, 'true', '1.0', ':a', 'a', '":a"', '[1 nil]']
     """
     if value is None:
@@ -214,7 +246,7 @@ def _sort_value(value: Any) -> Any:
             pairs = [(_sort_value(k), _sort_value(v)) for k, v in value.items()]  # pyright: ignore[reportUnknownVariableType]
             return dict(sorted(((text_of(k), v) for k, v in pairs), key=lambda pair: pair[0]))
         case list() | tuple():
-            return Vector(_sort_value(v) for v in value)  # pyright: ignore[reportUnknownVariableType]
+            return [_sort_value(v) for v in value]  # pyright: ignore[reportUnknownVariableType]
         case Tagged():
             return Tagged(value.tag, _sort_value(value.value))
         case _:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, cast
 
 from sunder.history.formats.data_types import DATA_TYPES, DataType
@@ -32,28 +32,28 @@ _KEYED = (
 """If all values of these operations are pairs, the first item of each pair is a key. In contrast, an element of a set
 may itself be a pair."""
 
-_PLAIN = frozenset({int, str, float, bool, type(None)})
 
+def guess(events: Events, *, has_pairs: bool) -> str:
+    """Returns the name of the model that has these operations. If there is none, returns a description of the operations.
 
-def guess(events: Events) -> str:
-    """Returns the name of the model that has these operations. If there is none, returns a description of the operations."""
-    asked = {events.f[row] for row in events.clients()}
+    Here and below, `has_pairs` is the result of `pairs_everywhere`.
+    """
+    asked = events.list_names()
     if not asked:
         return ""
     if asked <= DATA_TYPES["lock"].operations.keys():
         # Fencing tokens suggest that the locks are leases, which can expire while a client holds them.
         acquired = (
             events.value[row]
-            for row in events.clients()
+            for row in events.clients
             if events.type[row] == "ok" and events.f[row] == "acquire"
         )
         fenced = any(token(value[1] if is_pair(value) else value) is not None for value in acquired)
         return "lease" if fenced else "lock"
     for name in _FIRST:
         if asked <= DATA_TYPES[name].operations.keys() and asked != {"read"}:
-            return misfit(events, DATA_TYPES[name]) or name
-    of_keys = pairs_everywhere(events)
-    shown = [value[1] if of_keys and is_pair(value) else value for _, value in _read(events)]
+            return misfit(events, DATA_TYPES[name], has_pairs=has_pairs) or name
+    shown = [value[1] if has_pairs and is_pair(value) else value for value in _read(events)]
     if asked == {"read"} and (_has(shown, dict) or _balances(shown)):
         return "bank"
     if asked == {"insert"} and _has_sides(events):
@@ -61,14 +61,14 @@ def guess(events: Events) -> str:
     if asked <= _READS | _ADDS and asked & _ADDS:
         name = _set_or_counter(events, asked, shown)
         if name not in DATA_TYPES or asked <= DATA_TYPES[name].operations.keys():
-            return (name in DATA_TYPES and misfit(events, DATA_TYPES[name])) or name
+            return (name in DATA_TYPES and misfit(events, DATA_TYPES[name], has_pairs=has_pairs)) or name
     if asked <= _READS and _has(shown, list):
         return "set-full"
     for name in ("register", "cas-register", "kv"):
         if asked <= DATA_TYPES[name].operations.keys():
-            unlike = misfit(events, DATA_TYPES[name])
+            unlike = misfit(events, DATA_TYPES[name], has_pairs=has_pairs)
             is_set = asked <= DATA_TYPES["set-full"].operations.keys() and _shows_rows(
-                events, shown, keyed=of_keys
+                events, shown, keyed=has_pairs
             )
             return "set-full" if unlike and is_set else unlike or name
     known = next((what for f, what in _UNJUDGED.items() if f in asked), "")
@@ -91,7 +91,7 @@ def _shows_rows(events: Events, shown: list[Any], *, keyed: bool) -> bool:
     """
     if not all(isinstance(value, list | None) for value in shown):
         return False
-    values = [events.value[row] for row in events.clients() if events.f[row] not in _READS]
+    values = [events.value[row] for row in events.clients if events.f[row] not in _READS]
     written = {scalar(value[1] if keyed and is_pair(value) else value) for value in values}
     rows = [{scalar(value) for value in cast("list[Any]", each or [])} for each in shown]
     return any(len(each) > 1 for each in rows) and set[Any]().union(*rows) <= written
@@ -101,14 +101,12 @@ def _has(shown: list[Any], kind: type[Any]) -> bool:
     return any(isinstance(value, kind) for value in shown)
 
 
-def _read(events: Events) -> Iterator[tuple[int, Any]]:
-    """Yields the row and the result of each successful read."""
-    for row in events.clients():
-        if events.type[row] == "ok" and events.f[row] in _READS:
-            yield row, events.value[row]
+def _read(events: Events) -> Iterator[Any]:
+    """Yields the result of each successful read."""
+    return events.get_values(events.select("ok", _READS))
 
 
-def misfit(events: Events, model: DataType) -> str:
+def misfit(events: Events, model: DataType, *, has_pairs: bool) -> str:
     """Describes the problem if clients wrote only single values to a register, queue or set, but read lists or maps.
 
     Returns "" if there is no problem.
@@ -119,24 +117,17 @@ def misfit(events: Events, model: DataType) -> str:
         return ""
     if _reads_by_field(events):
         return f"maps with a key but no clear value, which sunder cannot judge; {ASK_FOR_FIELD}"
-    of_keys = is_keyed(events, model)
-    written: set[type[Any]] = set()
-    shown: set[type[Any]] = set()
-    for row in events.clients():
-        value = events.value[row]
-        if value.__class__ in _PLAIN:
-            continue
-        if of_keys and is_pair(value):
-            value = value[1]
-        if isinstance(value, list | dict):
-            cls = dict if isinstance(value, dict) else list
-            if events.f[row] not in _READS:
-                written.add(cls)
-            elif events.type[row] == "ok":
-                shown.add(cls)
+    of_keys = is_keyed(events, model, has_pairs=has_pairs)
+
+    def find_containers(values: Iterable[Any]) -> set[type[Any]]:
+        types = {type(value[1] if of_keys and is_pair(value) else value) for value in values}
+        return {cls for cls in (list, dict) if any(issubclass(each, cls) for each in types)}
+
+    shown = find_containers(_read(events))
+    writes = (events.value[row] for row in events.clients if events.f[row] not in _READS)
     return (
         f"writes of single values and reads of lists or maps, which sunder cannot judge; {ASK_FOR_FIELD}"
-        if shown - written
+        if shown and shown - find_containers(writes)
         else ""
     )
 
@@ -144,7 +135,7 @@ def misfit(events: Events, model: DataType) -> str:
 def _reads_by_field(events: Events) -> bool:
     """Whether reads send only some fields of the maps that they return. Then the maps do not belong to one register."""
     asked: dict[int | str, set[Any]] = {}
-    for row in events.clients():
+    for row in events.clients if dict in map(type, events.value) else ():
         if events.f[row] in _READS:
             process, fields = events.process[row], filled_fields(events.value[row])
             if events.type[row] == "invoke":
@@ -157,7 +148,7 @@ def _reads_by_field(events: Events) -> bool:
 def _only_maps(events: Events) -> str:
     """Describes the problem if all messages or elements that clients received are maps, but no client sent a map."""
     received: list[Any] = []
-    for row in events.clients():
+    for row in events.clients:
         value = events.value[row]
         several = cast("list[Any]", value if isinstance(value, list) else [value])
         if events.f[row] in _OBSERVING and events.type[row] == "ok":
@@ -176,7 +167,7 @@ def _set_or_counter(events: Events, asked: set[str], shown: list[Any]) -> str:
     """Returns the model of a set or of a counter, depending on the values `shown` by reads."""
     if "broadcast" in asked:
         return "set-full"
-    invoked = [row for row in events.clients() if events.type[row] == "invoke"]
+    invoked = [row for row in events.clients if events.type[row] == "invoke"]
     added = [events.value[row] for row in invoked if events.f[row] in _ADDS]
     amounts = [value[1] if is_pair(value) else value for value in added]
     negative = any(isinstance(amount, int) and amount < 0 for amount in amounts)
@@ -193,9 +184,7 @@ def _set_or_counter(events: Events, asked: set[str], shown: list[Any]) -> str:
         return "a counter whose reads do not return a number, which sunder cannot judge"
     # In the model `set`, all reads come after the last add.
     first_read = next((row for row in invoked if events.f[row] in _READS), -1)
-    return (
-        "set" if first_read > max(row for row in events.clients() if events.f[row] in _ADDS) else "set-full"
-    )
+    return "set" if first_read > max(row for row in events.clients if events.f[row] in _ADDS) else "set-full"
 
 
 def _balances(shown: list[Any]) -> bool:
@@ -213,7 +202,7 @@ def _balances(shown: list[Any]) -> bool:
 
 def _has_sides(events: Events) -> bool:
     """Whether all values have the form `[key [a nil]]` or `[key [nil b]]`, as in Jepsen's adya workload."""
-    values = [events.value[row] for row in events.clients() if events.type[row] == "invoke"]
+    values = [events.value[row] for row in events.clients if events.type[row] == "invoke"]
     return all(is_pair(value) and is_pair(value[1]) and value[1].count(None) == 1 for value in values)
 
 
@@ -222,39 +211,43 @@ def pairs_everywhere(events: Events) -> bool:
 
     The result of a read may also be a single value, if all invocations have this form.
     """
-    rows = [row for row in events.clients() if events.type[row] in ("invoke", "ok")]
-    asked = [row for row in rows if events.type[row] == "invoke"]
 
-    def are_pairs(several: list[int]) -> bool:
-        """Whether all values have the form `[key value]`. For a cas, this is `[key [old new]]`."""
-        return all(
-            is_pair(value := events.value[row])
-            # A cas without a key is `[old new]`, and both values may be pairs. But a key is never a pair.
-            and (events.f[row] not in _CAS or (is_pair(value[1]) and not is_pair(value[0])))
-            for row in several
-        )
+    def have_keys(type: str) -> bool:
+        if not _are_pairs(events.get_values(events.select(type))):
+            return False
+        # A cas without a key is `[old new]`, and both values may be pairs. But a key is never a pair.
+        swaps = [*events.get_values(events.select(type, _CAS))]
+        return _are_pairs(value for _, value in swaps) and not any(is_pair(key) for key, _ in swaps)
 
-    observed = [events.value[row] for row in asked if events.f[row] in _OBSERVING]
-    answered = all(is_pair(value) or not isinstance(value, list) for _, value in _read(events))
-    if answered and observed and are_pairs(asked) and all(each[1] is None for each in observed):
+    if not have_keys("invoke"):
+        return False
+    observed = [*events.get_values(events.select("invoke", _OBSERVING))]
+    lists = (value for value in _read(events) if isinstance(value, list))
+    if observed and all(value is None for _, value in observed) and _are_pairs(lists):
         return True
-    return are_pairs(rows) and any(events.f[row] in _KEYED for row in rows)
+    return have_keys("ok") and bool(events.select("invoke", _KEYED) or events.select("ok", _KEYED))
 
 
-def is_keyed(events: Events, model: DataType) -> bool:
+def _are_pairs(values: Iterable[Any]) -> bool:
+    """Does what `all(map(is_pair, values))` does, without a call for each value."""
+    values = [*values]
+    return all(issubclass(cls, list) for cls in {*map(type, values)}) and {*map(len, values)} <= {2}
+
+
+def is_keyed(events: Events, model: DataType, *, has_pairs: bool) -> bool:
     """Whether the key of each operation is part of its value."""
     if any("key" in more for more in events.more.values()):
         return False  # the file has a separate field for keys
     if model.name == "write-skew":
         return _has_sides(events)
     if model.checker == "counter":  # an amount is never a pair
-        return all(is_pair(events.value[row]) for row in events.clients() if events.type[row] == "invoke")
+        return all(is_pair(events.value[row]) for row in events.clients if events.type[row] == "invoke")
     if not model.operations:
         return _independent(events)
-    return model.name != "log" and pairs_everywhere(events)
+    return model.name != "log" and has_pairs
 
 
 def _independent(events: Events) -> bool:
     """Guesses whether the values contain keys. They do if all have the form `[key value]`, and some are `[key nil]`."""
-    values = [events.value[row] for row in events.clients() if events.type[row] in ("invoke", "ok")]
+    values = [events.value[row] for row in events.clients if events.type[row] in ("invoke", "ok")]
     return all(is_pair(value) for value in values) and any(value[1] is None for value in values)

@@ -6,7 +6,7 @@ client could have produced it. A value that would merely explain later reads nev
 
 import re
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple, cast
 
 from msgspec import UNSET
@@ -41,9 +41,8 @@ def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
     """
     if any(op.f == "append" or (op.type == "fail" and _MISSING.search(op.error or "")) for op in ops):
         return Initial()
-    refused = {
-        asked.index for op, asked in match_events(ops) if op.type == "fail" and op.f == "cas" and asked
-    }
+    swaps = match_events(op for op in ops if op.f == "cas")
+    refused = {asked.index for op, asked in swaps if op.type == "fail" and asked}
     found = Counter[tuple[Scalar, Scalar]]()
     """How often clients found each value in a register before any client had begun to write it there."""
     written = set[tuple[Scalar, Scalar]]()
@@ -183,17 +182,19 @@ def old_messages(ops: list[Op]) -> list[Scalar]:
     return list(old)
 
 
-def unwritten_values(ops: list[Op]) -> Counter[tuple[Scalar, Scalar]]:
-    """Returns how often transactions read each pair of key and value that no client wrote. For a list, only the first
-    element counts."""
-    steps = [(op.type, *step) for op in ops if op.f == "txn" for step in op.value or ()]
-    written = {(key, value) for _, f, key, value in steps if f != "r"}
-    shown: list[tuple[Scalar, Scalar]] = [
-        (key, next(iter(cast("list[Any]", value)), None) if isinstance(value, list) else value)
-        for kind, f, key, value in steps
-        if kind == "ok" and f == "r"
-    ]
-    return Counter(pair for pair in shown if pair not in written)
+def doubt_first_reads(ops: list[Op]) -> str:
+    """Returns a reason to doubt the initial values that transactions have read, or "". Of a list, the first element counts."""
+
+    def list_steps() -> Iterator[tuple[str, str, Scalar, Any]]:
+        return ((op.type, *step) for op in ops if op.f == "txn" for step in op.value or ())
+
+    if any(kind == "ok" and f == "r" and value in (None, []) for kind, f, _, value in list_steps()):
+        return ""  # some register or list began empty
+    written = {(key, value) for _, f, key, value in list_steps() if f != "r"}
+    reads = ((key, value) for kind, f, key, value in list_steps() if kind == "ok" and f == "r")
+    shown = ((key, cast("Scalar", value[0] if isinstance(value, list) else value)) for key, value in reads)
+    unwritten = Counter(pair for pair in shown if pair not in written)
+    return unusual(unwritten, lists=any(f == "append" for _, f, _, _ in list_steps()))
 
 
 def unusual(unwritten: Mapping[tuple[Scalar, Scalar], int], *, lists: bool) -> str:

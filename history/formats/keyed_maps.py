@@ -31,7 +31,7 @@ def select_value_field(events: Events, name: str, dropped: set[str]) -> None:
 
     Adds what else the answers contain to `dropped`. Raises Malformed if no map has the field.
     """
-    requests = (row for row in events.clients() if events.type[row] == "invoke")
+    requests = (row for row in events.clients if events.type[row] == "invoke")
     reads = [events.value[row] for row in requests if _OPERATIONS.get(events.f[row]) == "get"]
     keys, rows = {*_KEYS, *(each for read in reads for each in filled_fields(read))} - {name}, set[int]()
 
@@ -52,7 +52,7 @@ def select_value_field(events: Events, name: str, dropped: set[str]) -> None:
         content = select(whole[name], row)
         return kept | {"value": content} if kept else content
 
-    for row in events.clients():
+    for row in events.clients:
         events.value[row] = select(events.value[row], row)
     if not rows:
         raise Malformed(f"no value is a map with the field :{name}; correct --value-field")
@@ -66,7 +66,7 @@ def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
     """
     reads: list[Any] = []
     writes: list[tuple[str, Map]] = []
-    for row in events.clients():
+    for row in events.clients:
         f, value = _OPERATIONS.get(events.f[row]), events.value[row]
         if f is None or "key" in events.more.get(row, ()):
             return
@@ -82,7 +82,7 @@ def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
     if not key or all(len(each) == len(key) for _, each in writes):
         return
     sent = {name for _, each in writes for name in each}
-    parts = {row: _split(events, row, key, sent) for row in events.clients()}
+    parts = {row: _split(events, row, key, sent) for row in events.clients}
     if None in parts.values():
         return
     for row, (name, value, rest) in cast("dict[int, _Parts]", parts).items():
@@ -145,7 +145,7 @@ def _single(parts: list[Any]) -> Any:
 def _copy_keys_to_requests(events: Events) -> None:
     """Gives each read the key of its answer, if the request has none."""
     asked: dict[int | str, int] = {}
-    for row in events.clients():
+    for row in events.clients:
         if events.type[row] == "invoke":
             asked[events.process[row]] = row
         elif events.process[row] in asked and "key" in (more := events.more.get(row, {})):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, cast
 
 import msgspec
@@ -22,9 +22,23 @@ from sunder.history.formats.events import (
     scalar,
     scalar_text,
 )
-from sunder.history.formats.guessing import ASK_FOR_FIELD, ask_for_meanings, guess, is_keyed, misfit
+from sunder.history.formats.guessing import (
+    ASK_FOR_FIELD,
+    ask_for_meanings,
+    guess,
+    is_keyed,
+    misfit,
+    pairs_everywhere,
+)
 from sunder.history.formats.keyed_maps import select_value_field, unwrap_keyed_maps
-from sunder.history.formats.notations import as_numbers, field, rename_operations, returns_text, usual
+from sunder.history.formats.notations import (
+    as_numbers,
+    field,
+    mark_usual_transactions,
+    rename_operations,
+    returns_text,
+    usual,
+)
 from sunder.history.formats.several_keys import as_transactions
 from sunder.history.history import History, Malformed
 from sunder.history.op import NEMESIS, PROBE, Header, Op
@@ -71,8 +85,8 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
     ambiguity: Ambiguity | None = None
     doubt: str = ""
     """The reason why this interpretation may be wrong, or "". With a reason, a valid verdict becomes unknown."""
-    excuse: str = ""
-    """The reason why its anomalies may come from a wrong guess, or "". With a reason, an invalid verdict becomes unknown."""
+    is_guessed: bool = False
+    """Whether sunder has guessed the model and the initial values. Anomalies then count only if `doubt_guess` allows it."""
     dropped: frozenset[str] = frozenset()
     """Describes each part of the file's answers that no checker sees."""
 
@@ -108,22 +122,14 @@ def interpret(
     names the field of maps that has the value. Raises Malformed if an event is invalid or an option does not fit.
     """
     dropped = events.dropped
-    if format.syntax is not None:
-        events = chronological(events)
-    if meanings:
-        events = rename_operations(events, meanings, dropped)
-    accounting.note_parts(events)
-    if value_field:
-        select_value_field(events, value_field, dropped)
-    if model != "txn" and (not model or DATA_TYPES[model].operations):
-        unwrap_keyed_maps(events, dropped)
-    events = _in_range(usual(events, dropped))
+    events = _normalise(events, format, model=model, meanings=meanings, value_field=value_field)
     if not events.timed:
         format = msgspec.structs.replace(format, timed=False)
     several, certain = as_transactions(events) if model in ("", "txn") else (None, False)
     if several and (model or certain):
         events = several
-    name = model or guess(events)
+    has_pairs = pairs_everywhere(events)
+    name = model or guess(events, has_pairs=has_pairs)
     if name == "counter" and format.final_reads and not model:
         name = "g-counter"
     if name not in DATA_TYPES:
@@ -133,20 +139,26 @@ def interpret(
         )
         return Reading(history=history, format=format.name, model="", judged_by=(), message=what)
     chosen = DATA_TYPES[name]
-    _require_fit(events, chosen, is_named=bool(model))
+    _require_operations(events, chosen)
+    if model and (what := misfit(events, chosen, has_pairs=has_pairs)):
+        raise Malformed(
+            f"{chosen.called} returns what clients sent, but this history has {what}; choose another model"
+        )
     if model in ("", "bank-overdraft"):
         chosen = _weaken_guess(chosen, events)
     chosen = _with_versions(chosen, events, dropped)
     answers = Answers(nil_is_failure=chosen.checker == "counter" and format.nil_reads == "anything")
-    ops = translate(events, chosen, keyed=is_keyed(events, chosen), answers=answers)
+    ops = translate(events, chosen, keyed=is_keyed(events, chosen, has_pairs=has_pairs), answers=answers)
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
     dropped |= answers.dropped
 
     def read_as(data_type: DataType) -> Reading:
         reading = _add_guarantee(data_type, format, ops, initial=initial)
         doubt = answers.misfit or reading.doubt or strange
-        excuse = "" if model or initial is not UNSET else doubt_guess(reading, ops)
-        return msgspec.structs.replace(reading, doubt=doubt, excuse=excuse, dropped=frozenset(dropped))
+        is_guessed = not model and initial is UNSET
+        return msgspec.structs.replace(
+            reading, doubt=doubt, is_guessed=is_guessed, dropped=frozenset(dropped)
+        )
 
     found = read_as(chosen)
     if name == "pn-counter" and not model and not any("final" in op.meta for op in ops):
@@ -156,38 +168,52 @@ def interpret(
         return every if format.syntax == "json" else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
     if name == "register" and several:
         other = interpret(several, format, model="txn", initial=initial)
-        if not doubt_guess(other, other.history.events):
-            found = msgspec.structs.replace(found, excuse="")
+        if not doubt_guess(other):
+            found = msgspec.structs.replace(found, is_guessed=False)
         return found.with_ambiguity(Ambiguity(other, MAPS_UNCLEAR, is_weaker=False))
     return found
 
 
-def doubt_guess(reading: Reading, ops: Iterable[Op]) -> str:
+def _normalise(
+    events: Events, format: Format, *, model: str, meanings: Mapping[str, str], value_field: str
+) -> Events:
+    """Returns the events in the usual order and notation. Adds what is lost to `events.dropped`."""
+    dropped = events.dropped
+    if format.syntax is not None:
+        events = chronological(events)
+    if meanings:
+        events = rename_operations(events, meanings, dropped)
+    mark_usual_transactions(events)
+    accounting.note_parts(events)
+    if value_field:
+        select_value_field(events, value_field, dropped)
+    if model != "txn" and (not model or DATA_TYPES[model].operations):
+        unwrap_keyed_maps(events, dropped)
+    return _in_range(usual(events, dropped))
+
+
+def doubt_guess(reading: Reading) -> str:
     """Says why a guessed reading cannot accuse the database, and which options decide. Returns "" if it can."""
     checker = DATA_TYPES[reading.model].checker
     if checker not in ("linearizability", "transactions", "set_full", "queue"):
         return ""
     guarantee: Any = reading.history.header.guarantees[checker]
-    unmatched = accounting.find_unmatched_reads(ops, None if guarantee is True else guarantee.get("initial"))
+    initial = None if guarantee is True else guarantee.get("initial")
+    unmatched = accounting.find_unmatched_reads(reading.history.events, initial)
     return unmatched and (
         f"{unmatched}, so sunder may have misread the file; {ASK_FOR_FIELD}, "
         f"or `--model {reading.model}` if reads must return exactly what clients wrote"
     )
 
 
-def _require_fit(events: Events, chosen: DataType, *, is_named: bool) -> None:
-    """Raises Malformed if the events have operations that the data type lacks, or values that a named one cannot have."""
-    for row in events.clients() if chosen.operations else ():
-        if events.f[row] not in chosen.operations:
-            known = ", ".join(chosen.operations)
-            remedy = ask_for_meanings({events.f[row] for row in events.clients()}, chosen)
-            raise Malformed(
-                f"line {events.line(row)}: {chosen.called} has no operation :{events.f[row]}, only {known}; "
-                f"choose another model for these operations, or {remedy}"
-            )
-    if is_named and (what := misfit(events, chosen)):
+def _require_operations(events: Events, chosen: DataType) -> None:
+    """Raises Malformed if the events have operations that the data type lacks."""
+    names = events.list_names()
+    if chosen.operations and not names <= chosen.operations.keys():
+        row = next(row for row in events.clients if events.f[row] not in chosen.operations)
         raise Malformed(
-            f"{chosen.called} returns what clients sent, but this history has {what}; choose another model"
+            f"line {events.line(row)}: {chosen.called} has no operation :{events.f[row]}, only {', '.join(chosen.operations)}; "
+            f"choose another model for these operations, or {ask_for_meanings(names, chosen)}"
         )
 
 
@@ -215,7 +241,7 @@ def _weaken_guess(chosen: DataType, events: Events) -> DataType:
     `eventual` too, because the transfers may be missing from the history.
     """
     weaker = {"counter": "eventual", "bank": "ordered-sequential"}
-    if chosen.checker == "bank" and not any(events.f[row] == "transfer" for row in events.clients()):
+    if chosen.checker == "bank" and not any(events.f[row] == "transfer" for row in events.clients):
         weaker["bank"] = "eventual"
     if chosen.checker not in weaker or "consistency" not in chosen.parameters:
         return chosen
@@ -268,10 +294,7 @@ def _add_guarantee(chosen: DataType, format: Format, ops: list[Op], *, initial: 
     elif initial is not UNSET:
         initial = one(initial)
     if chosen.name == "txn" and initial is UNSET:
-        lists = any(step[0] == "append" for op in ops if op.f == "txn" for step in op.value or ())
-        return read_with_initial(
-            initial, doubt=initial_values.unusual(initial_values.unwritten_values(ops), lists=lists)
-        )
+        return read_with_initial(initial, doubt=initial_values.doubt_first_reads(ops))
     if chosen.checker == "queue" and initial is UNSET and (old := initial_values.old_messages(ops)):
         question = (
             f"no client sent {scalar_text(old[0])}, so it may have been in the queue before the test; "
@@ -324,12 +347,9 @@ def _operations(events: Events, model: DataType, *, keyed: bool) -> dict[str, Op
     if not model.operations:
         convert = data if model.checker else plain
         return {f: Operation(f, convert, convert) for f in set(events.f)}
-    sent = {
-        scalar(value[1] if keyed else value)
-        for f, kind, value in zip(events.f, events.type, events.value, strict=True)
-        if f == "enqueue" and kind == "invoke" and isinstance(value, list)
-    }
-    if model.checker != "queue" or not sent:
+    messages = events.get_values(events.select("invoke", {"enqueue"})) if model.checker == "queue" else ()
+    sent = {scalar(value[1] if keyed else value) for value in messages if isinstance(value, list)}
+    if not sent:
         return model.operations
     several = model.operations["drain"].result
     assert several is not None
@@ -380,19 +400,19 @@ class Answers:
         try:
             result = convert(value)
         except Malformed as problem:
-            self.odd.setdefault(f, f"line {events.line(row)}: {problem}")
+            if f not in self.odd:  # finding a line takes long
+                self.odd[f] = f"line {events.line(row)}: {problem}"
             return "info", None
         self._fitting.add(f)
         return "ok", result
 
     def account(self, events: Events, row: int, asked: Op, done: Op) -> Op:
-        """Notes what an answer has beyond or against its request. Returns the completion for the history."""
-        if done.type != "ok":
-            return done
+        """Notes what a successful answer has beyond or against its request. Returns the completion for the history."""
+        misfit = accounting.compare_steps(asked.value, done.value) if done.f == "txn" else ""
         more = events.more.get(row, {})
-        misfit = more.get(
-            "misfit", accounting.compare_steps(asked.value, done.value) if done.f == "txn" else ""
-        )
+        if not (more or misfit):
+            return done
+        misfit = more.get("misfit", misfit)
         if more.get("parts") == [(None, "true")] and done.f in REFUSABLE:
             del more["parts"]  # the type of the completion says the same
         if not misfit:
@@ -429,16 +449,7 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
             key = None  # all keys, or those with a prefix
         if keyed:
             key, value = key_of(value[0]), value[1]
-        return Op(
-            process,
-            "invoke",
-            operation.f,
-            key,
-            operation.argument(value),
-            *_rest(more),
-            events.time[row],
-            row,
-        )
+        return _build_op(events, row, process, "invoke", operation.f, key, operation.argument(value))
 
     def build_completion(row: int, at: int, kind: Any, value: Any) -> Op:
         asked, result, more = ops[at], None, events.more.get(row, {})
@@ -459,18 +470,8 @@ def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers 
             kind, result = ("info", None) if nothing else answers.take(convert, events, row, value)
         if "key" in more and "key" in events.more.get(at, {}):
             _check_key(more["key"], asked)
-        done = Op(
-            asked.process,
-            kind,
-            asked.f,
-            asked.key,
-            result,
-            *_rest(more),
-            events.time[row],
-            row,
-            _read_class(more),
-        )
-        return answers.account(events, row, asked, done) if model.operations else done
+        done = _build_op(events, row, asked.process, kind, asked.f, asked.key, result)
+        return answers.account(events, row, asked, done) if model.operations and kind == "ok" else done
 
     for row, process in enumerate(events.process):
         if process == PROBE:
@@ -512,19 +513,19 @@ def _check_key(key: Any, asked: Op) -> None:
         )
 
 
-def _rest(more: dict[str, Any]) -> tuple[str | None, str | None, dict[str, Any]]:
-    """Returns the error, the node and `meta` of an event."""
-    if not more:
-        return None, None, {}
+def _build_op(events: Events, row: int, process: int | str, kind: Any, f: str, key: Any, value: Any) -> Op:
+    """Returns the event in this row with these fields, and with its error, node, flags and time."""
+    if (more := events.more.get(row)) is None:
+        return Op(process, kind, f, key, value, None, None, {}, events.time[row], row)
     error, node = more.get("error"), more.get("node")
     said = None if error is None else error if isinstance(error, str) else text_of(error)
     where = None if node is None else str(node)
-    flags = {name: True for name in ("final", "rebalanced") if more.get(name)}
-    return (
-        said,
-        where,
-        flags | {name: more[name] for name in ("version", "transaction", "batch") if name in more},
-    )
+    meta = {name: more[name] for name in more if name in ("version", "transaction", "batch")}
+    for flag in ("final", "rebalanced"):
+        if more.get(flag):
+            meta[flag] = True
+    error_class = None if kind == "invoke" else _read_class(more)
+    return Op(process, kind, f, key, value, said, where, meta, events.time[row], row, error_class)
 
 
 def _read_class(more: dict[str, Any]) -> ErrorClass | None:
@@ -622,11 +623,11 @@ def _empty(ops: list[Op]) -> Scalar:
     If a client read nil, returns None. Otherwise, if clients append, returns "". Otherwise, returns "" only if a client
     read an empty string, and if no delete or cas shows that keys can be missing.
     """
-    shown = [op.value[0] if op.value else None for op in ops if op.f == "get" and op.type == "ok"]
-    if None in shown:
+    if any(map(_reads_nil, ops)):
         return None
     if any(op.f == "append" for op in ops):
         return ""
     if any(op.f == "delete" or (op.f == "cas" and None in (op.value or ())) for op in ops):
         return None
+    shown = (op.value[0] for op in ops if op.f == "get" and op.type == "ok")
     return next((value for value in shown if value in ("", scalar(""))), None)

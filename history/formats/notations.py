@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from typing import Any, TypeGuard, cast
+from collections.abc import Iterable, Mapping
+from typing import Annotated, Any, TypeGuard, cast
+
+import msgspec
 
 from sunder.history.formats.edn import Pairs, Set
-from sunder.history.formats.events import Events, is_pair
+from sunder.history.formats.events import INT64_MAX, Events, is_pair
 from sunder.history.history import NEVER, Malformed
 
 STEPS = {"r": "r", "read": "r", "w": "w", "write": "w", "append": "append"}
@@ -32,8 +34,45 @@ VERSION = re.compile(r":?(?!creat)\w*?[-_]?(version|revision)|:?(rev|modified[-_
 """Matches the names of fields with a number that rises with each write."""
 
 
+_NESTED = list | dict
+
 IGNORE = "ignore"
 """The meaning of operations that neither change nor show the data."""
+
+
+class Steps(list[list[Any]]):
+    """A transaction that needs no conversion: a list of `[f, key, value]` with sunder's names, and only with integers.
+
+    Nearly all transactions of Jepsen have this form. Each conversion skips them, which makes large files fast.
+    """
+
+    __slots__ = ()
+
+
+_Integer = Annotated[int, msgspec.Meta(ge=-INT64_MAX, le=INT64_MAX)]
+
+
+class _Transaction(msgspec.Struct, array_like=True, gc=False):
+    """The form of `Steps`, as far as msgspec can check it."""
+
+    steps: list[tuple[str, _Integer, _Integer | list[_Integer] | None]]
+
+
+def mark_usual_transactions(events: Events) -> None:
+    """Gives the type `Steps` to each transaction that has this form."""
+    for row in events.clients if "txn" in events.f else ():
+        value = events.value[row]
+        try:
+            msgspec.convert([value], _Transaction)
+        except msgspec.ValidationError:
+            continue
+        for f, _, content in value:
+            if f != "r" and (f not in ("append", "w") or type(content) is not int):
+                break
+        else:
+            for step in value:
+                step[0] = STEPS[step[0]]  # text instead of a keyword
+            events.value[row] = Steps(value)
 
 
 def rename_operations(events: Events, meanings: Mapping[str, str], dropped: set[str]) -> Events:
@@ -62,22 +101,19 @@ def usual(events: Events, dropped: set[str]) -> Events:
     """
     if "" in events.process:
         _name_clients(events)
-    if "invoke" not in events.type and any(first_step(events.value[row]) for row in events.clients()):
+    if "invoke" not in events.type and any(first_step(events.value[row]) for row in events.clients):
         events = _with_invocations(events)
-    clients = list(events.clients())
-    for row in clients:
-        if _FINAL_READ.fullmatch(events.f[row]):
-            events.f[row] = "read"
-            events.more.setdefault(row, {})["final"] = True
-    asked = {events.f[row] for row in clients}
+    _flag_final_reads(events)
+    clients, asked = events.clients, events.list_names()
     if asked <= {"acquire", "release"}:
         _name_locks(events, clients)
         _add_tokens(events, clients)
     _unpair_versions(events, clients, dropped)
-    _without_versions(events, clients, dropped)
-    for row in clients if events.more else ():
-        if other := events.more.get(row, {}).get("other"):
-            keep_version(events, row, other, dropped)
+    if asked & _SENDING:
+        _without_versions(events, clients, dropped)
+    for row, more in events.more.items():
+        if "other" in more and events.process[row] != "nemesis":
+            keep_version(events, row, more["other"], dropped)
     if "dequeue" in asked:
         _accept_empty_dequeues(events, clients)
     if not (asked <= _LOG or asked <= {"", "txn", "read", "write"}):
@@ -93,6 +129,15 @@ def usual(events: Events, dropped: set[str]) -> Events:
     return events
 
 
+def _flag_final_reads(events: Events) -> None:
+    """Turns operations such as `:final-read` into reads with the flag `final`."""
+    names = set(filter(_FINAL_READ.fullmatch, events.list_names()))
+    for row in events.clients if names else ():
+        if events.f[row] in names:
+            events.f[row] = "read"
+            events.more.setdefault(row, {})["final"] = True
+
+
 def _add_tokens(events: Events, clients: list[int]) -> None:
     """Moves the fencing tokens of locks into the values."""
     for row in clients:
@@ -105,11 +150,8 @@ def _add_tokens(events: Events, clients: list[int]) -> None:
 
 
 def _unpair_versions(events: Events, clients: list[int], dropped: set[str]) -> None:
-    if any(
-        events.f[row] == "read" and is_pair(value := events.value[row]) and value[1] == [None, None]
-        for row in clients
-        if events.type[row] == "invoke"
-    ):
+    reads = events.get_values(events.select("invoke", {"read"}))
+    if any(is_pair(value) and value[1] == [None, None] for value in reads):
         # In Jepsen's tests of etcd, registers have values such as `[key [version value]]`. Reads ask for `[key [nil nil]]`.
         for row in clients:
             if is_pair(value := events.value[row]) and is_pair(value[1]):
@@ -156,16 +198,20 @@ def _without_versions(events: Events, clients: list[int], dropped: set[str]) -> 
     sent: dict[int | str, Any] = {}
     places: list[Any] | None = None
     for row in clients:
+        if events.f[row] not in _SENDING:
+            continue
         if events.type[row] == "invoke":
             sent[events.process[row]] = events.value[row]
             continue
         own, value = sent.get(events.process[row]), events.value[row]
         answer = _without_key(value, own)
+        if not isinstance(answer, _NESTED):
+            continue
         if is_pair(own) and (answer is not value or isinstance(value, dict)):
             own = own[1]
         # The answer to an `add` may be a list of all elements, which contains no version.
         entries = {} if events.f[row] == "add" and isinstance(answer, list) else _entries(answer)
-        if entries and events.f[row] in _SENDING and events.type[row] == "ok" and _is_single(own):
+        if entries and events.type[row] == "ok" and _is_single(own):
             places = [place for place in (entries if places is None else places) if entries.get(place) == own]
     if not places:
         return
@@ -195,7 +241,7 @@ def _without_key(value: Any, asked: Any) -> Any:
 
 
 def _is_single(value: Any) -> bool:
-    return value is not None and not isinstance(value, list | dict)
+    return value is not None and not isinstance(value, _NESTED)
 
 
 def _entries(answer: Any) -> dict[Any, Any]:
@@ -213,20 +259,24 @@ def _at(place: Any, answer: Any) -> Any:
     if isinstance(answer, list) and any(isinstance(each, dict) for each in cast("list[Any]", answer)):
         return [_at(place, each) for each in cast("list[Any]", answer)]
     found = _entries(answer).get(place)
-    return cast("Any", answer) if found is None or isinstance(found, list | dict) else found
+    return cast("Any", answer) if found is None or isinstance(found, _NESTED) else found
 
 
 def _repeat_writes(events: Events) -> None:
     """Adds the writes of each transaction to its answer, if the answers contain only the reads. If an answer repeats a
     written value with a version, removes this version."""
     sent: dict[int | str, Any] = {}
-    answers = (events.value[row] for row in events.clients() if events.type[row] == "ok")
+    answers = events.get_values(events.select("ok"))
     # Among answers that repeat their writes, one that does not is incomplete.
     have_writes = any(not _is_read(step) for each in answers if first_step(each) for step in each)
-    for row in events.clients():
+    for row in events.clients:
         steps, answer = sent.get(events.process[row]), events.value[row]
         if events.type[row] == "invoke":
             sent[events.process[row]] = answer
+        elif type(answer) is type(steps) is Steps and len(answer) == len(steps):
+            for at, step in enumerate(steps):
+                if step == answer[at]:
+                    answer[at] = step  # one copy saves memory
         elif events.type[row] == "ok" and isinstance(steps, list) and answer is not False:
             asked = cast("list[Any]", steps)
             reads = cast("list[Any]", answer) if isinstance(answer, list) else []
@@ -251,7 +301,7 @@ def _adds_version(asked: Any, answer: Any) -> bool:
         and _is_step(answer)
         and not _is_read(asked)
         and _is_single(asked[2])
-        and isinstance(answer[2], list | dict)
+        and isinstance(answer[2], _NESTED)
     )
 
 
@@ -261,21 +311,27 @@ def _is_step(value: Any) -> TypeGuard[list[Any]]:
 
 def _registers_of_lists(events: Events, clients: list[int]) -> None:
     """Turns lists into tuples if clients write whole lists to registers, so that they count as single values."""
-    several = (cast("list[Any]", value) for row in clients if isinstance(value := events.value[row], list))
-    steps = [step for each in several for step in each if _is_step(step) and isinstance(step[2], list)]
-    if any(STEPS.get(str(step[0])) == "w" for step in steps):
-        for step in steps:
+
+    def find_steps(values: Iterable[Any]) -> list[list[Any]]:
+        lists = (cast("list[Any]", value) for value in values if isinstance(value, list))
+        return [step for each in lists for step in each if _is_step(step) and isinstance(step[2], list)]
+
+    unusual = [value for value in events.get_values(clients) if type(value) is not Steps]
+    if any(STEPS.get(str(step[0])) == "w" for step in find_steps(unusual)):
+        for step in find_steps(events.get_values(clients)):
             step[2] = tuple(step[2])
+        for row in clients:
+            if type(events.value[row]) is Steps:
+                events.value[row] = list(events.value[row])
 
 
 def returns_text(events: Events) -> bool:
     """Whether clients sent numbers, but got them back as text, as from Redis."""
 
     def shows_number(kind: str) -> bool:
-        values = (events.value[row] for row in events.clients() if events.type[row] == kind)
-        return any(
-            is_number(_last(part)) for value in values for part in (value if first_step(value) else [value])
-        )
+        values = (value for value in events.get_values(events.select(kind)) if type(value) is not Steps)
+        parts = (part for value in values for part in (value if first_step(value) else [value]))
+        return any(map(is_number, map(_last, parts)))
 
     return shows_number("ok") and not shows_number("invoke")
 
@@ -287,9 +343,8 @@ def is_number(value: Any) -> bool:
 
 def _last(value: Any) -> Any:
     """Returns the last value inside nested lists and maps. Keys come before values, so the result is not a key."""
-    while value and isinstance(value, list | dict):
-        several = cast("Any", value)
-        value = [*several.values()][-1] if isinstance(value, dict) else several[-1]
+    while value and isinstance(value, _NESTED):
+        value = [*value.values()][-1] if isinstance(value, dict) else value[-1]  # pyright: ignore[reportUnknownVariableType]
     return value
 
 
@@ -360,10 +415,11 @@ def _name_locks(events: Events, clients: list[int]) -> None:
 
 def first_step(value: Any) -> str:
     """Returns the name of the first step if the value is a list of steps, such as `[[:r 1 nil]]`. Otherwise returns ""."""
-    if isinstance(value, list) and value and isinstance(first := cast("list[Any]", value)[0], list) and first:
-        name = cast("list[Any]", first)[0]
-        return name.removeprefix(":") if isinstance(name, str) else ""
-    return ""
+    match value:
+        case [[str(name), *_], *_]:
+            return name.removeprefix(":")
+        case _:
+            return ""
 
 
 def _name_clients(events: Events) -> None:
@@ -371,13 +427,13 @@ def _name_clients(events: Events) -> None:
 
     Raises Malformed if only some operations name their client, or if it is unclear which operation ended.
     """
-    named = next((row for row in events.clients() if events.process[row] != ""), None)
+    named = next((row for row in events.clients if events.process[row] != ""), None)
     if named is not None:
         line = events.line(events.process.index(""))
         raise Malformed(f"line {line}: an operation has no :process, but others have one; use an intact copy")
     running: list[tuple[str, Any] | None] = []
     """The running operation of each client with its value, or None if the client is idle."""
-    for row in list(events.clients()):
+    for row in events.clients:
         kind, call = events.type[row], (events.f[row], events.value[row])
         if kind == "invoke":
             client = running.index(None) if None in running else len(running)
@@ -401,7 +457,7 @@ def _with_invocations(events: Events) -> Events:
     rows: list[int] = []
     found = Events(lambda row: events.line(rows[row]))
     found.timed = False
-    clients = list(events.clients())
+    clients = events.clients
     for kind, some in (("invoke", clients), ("", range(len(events)))):
         for row in some:
             process = "nemesis" if events.process[row] == "nemesis" else row

@@ -16,7 +16,7 @@ def as_transactions(events: Events) -> tuple[Events | None, bool]:
     no read did, each map may also be the value of a single register.
     """
     certain = False
-    for row in events.clients():
+    for row in events.clients:
         value: Any = events.value[row]
         reads = _reads(events, row)
         if events.f[row] not in REGISTER:

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.history.formats.edn import Keyword, Vector, text_of
+from sunder.history.formats.edn import Keyword, text_of
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.op import NEMESIS, Op, Process
 
@@ -82,7 +82,7 @@ def _registers(history: History, ops: list[Operation]) -> Exported:
             case "get":
                 return value(next(iter(o.value or ()), None)) if done else None
             case "cas":
-                return Vector(value(v) for v in o.invoke.value)
+                return [value(v) for v in o.invoke.value]
             case _:
                 return value(None if o.f == "delete" else o.invoke.value)
 
@@ -137,7 +137,7 @@ def _elements(history: History, ops: list[Operation]) -> Exported:
             return spelt(o.invoke.value)
         if not done:
             return None
-        return o.value if counts or o.value is None else Vector(spelt(v) for v in o.value)
+        return o.value if counts or o.value is None else [spelt(v) for v in o.value]
 
     of: Any = guaranteed.get("counter" if counts else "set_full")
     reads: Any = cast("dict[str, Any]", of).get("reads") if isinstance(of, dict) else None
@@ -175,7 +175,7 @@ def _lines(
         lines.append(text_of({Keyword(name): content for name, content in fields.items()}))
 
     def with_key(key: Any, value: Any) -> Any:
-        return Vector([spelt(key), value]) if keyed else value
+        return [spelt(key), value] if keyed else value
 
     for key, value in first.items():
         process = next(unused)
@@ -186,7 +186,7 @@ def _lines(
     events += [(e, None) for e in history.harness_events if e.process == NEMESIS]
     for event, o in sorted(events, key=lambda pair: pair[0].index):
         if o is None:
-            write(event.time, "info", Keyword(NEMESIS), event.f, _plain(event.value), {})
+            write(event.time, "info", Keyword(NEMESIS), event.f, event.value, {})
             continue
         process = event.process
         if not isinstance(process, int):
@@ -209,12 +209,3 @@ def _lines(
             {name: content for name, content in more.items() if content is not None},
         )
     return lines
-
-
-def _plain(value: Any) -> Any:
-    """Converts JSON lists to vectors."""
-    if isinstance(value, list):
-        return Vector(_plain(v) for v in value)  # pyright: ignore[reportUnknownVariableType]
-    if isinstance(value, dict):
-        return {k: _plain(v) for k, v in value.items()}  # pyright: ignore[reportUnknownVariableType]
-    return value

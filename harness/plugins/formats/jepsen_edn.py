@@ -1,7 +1,12 @@
 """Reads Jepsen's history.edn, which is a vector or a sequence of maps. Porcupine's key-value logs have the same form."""
 
+import re
+from array import array
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import islice
+from sys import intern
 from typing import Any, cast
 
 from sunder.history.formats import edn
@@ -21,6 +26,22 @@ _MORE = {
 
 _KNOWN = {*_MORE, "index", "op-index", "time", "process", "type", "f", "value"}
 
+_ENTRY = "|".join(
+    [
+        "index -?[0-9]{1,18}+",
+        "time (-?[0-9]{1,19}+)",
+        f"type :({'|'.join(TYPES)})",
+        "process ([0-9]{1,18}+)",
+        r"f :([\w-]++)",
+        *(f"{re.escape(key)} ({edn.VALUE})" for key in ("value", *_MORE)),
+    ]
+)
+_USUAL = re.compile(rf"(?:#jepsen\.history\.Op)?{{(?::(?:{_ENTRY})(?:[,\s]++|(?=}})))+}}[,\s]*+")
+"""Matches an event of a client as Jepsen prints it, with its keys in any order. Nearly all events of a file do."""
+
+BATCH_EVENTS = 1024
+"""The number of events whose values are decoded together."""
+
 SECONDS_MAX = 9e9
 """Floating-point times below this number are in seconds."""
 
@@ -31,8 +52,10 @@ Fields = tuple[int | str, str, str, Any, int, dict[str, Any]]
 def read_jepsen_edn(body: bytes) -> Events:
     """Reads the events of a file. Raises Malformed if the file is damaged."""
     text = edn.decode_text(body)
-    starts: list[int] = []
-    events = Events(lambda row: edn.line_of(text, starts[row]))
+    starts = array("q")
+    events = Events(
+        lambda row: edn.line_of(edn.decode_text(body), starts[row])
+    )  # keeps no second copy of the file
     opened = edn.start(text, 0)
     closing = {"[": "]", "(": ")"}.get(text[opened : opened + 1], "")
     at = edn.start(text, opened + len(closing))
@@ -42,14 +65,50 @@ def read_jepsen_edn(body: bytes) -> Events:
             if after != len(text):
                 edn.wrong(text, after, "there is text after the end of the history; delete it")
             return events
-        (process, kind, f, value, time, more), after = _event(text, at)
-        starts.append(at)
-        events.append(process, kind, f, value, time, **more)
-        at = edn.start(text, after)
+        usual = [*islice(_match_usual_events(text, at), BATCH_EVENTS)]
+        if usual and _add_usual_events(events, usual):
+            starts.extend(map(re.Match[str].start, usual))
+            at = edn.start(text, usual[-1].end())
+            continue
+        for _ in range(len(usual) or 1):
+            (process, kind, f, value, time, more), after = _event(text, at)
+            starts.append(at)
+            events.append(process, kind, f, value, time, **more)
+            at = edn.start(text, after)
     if closing:
         what = f"{text[opened]!r} (line {edn.line_of(text, opened)}) is never closed; add the missing bracket, or use a complete copy"
         edn.wrong(text, at, what)
     return events
+
+
+def _match_usual_events(text: str, at: int) -> Iterator[re.Match[str]]:
+    """Yields the events from `at` on, as long as they match `_USUAL`."""
+    while found := _USUAL.match(text, at):
+        yield found
+        at = found.end()
+
+
+def _add_usual_events(events: Events, usual: list[re.Match[str]]) -> bool:
+    """Adds events column by column. Returns False, and adds nothing, if `_event` has to read them one by one."""
+    time, kind, process, f, value, *optional = zip(*map(re.Match[str].groups, usual), strict=True)
+    if None in kind or None in process or None in f:
+        return False
+    more = [
+        (row, name, text)
+        for name, column in zip(_MORE.values(), optional, strict=True)
+        if any(column)
+        for row, text in enumerate(column, start=len(events))
+        if text
+    ]
+    values = edn.read_values([*(text or "nil" for text in value), *(text for _, _, text in more)])
+    if values is None:
+        return False
+    times = [int(text or 0) for text in time]
+    events.extend(map(int, process), map(intern, kind), map(intern, f), values[: len(usual)], times)
+    for (row, name, _), content in zip(more, values[len(usual) :], strict=True):
+        if content is not None:
+            events.more.setdefault(row, {})[name] = content
+    return True
 
 
 def _event(text: str, at: int) -> tuple[Fields, int]:

@@ -16,8 +16,6 @@ from sunder.harness.judging.result import Result
 from sunder.harness.judging.summary import Fact, group_obligations, list_limits, list_scope, select_facts
 from sunder.harness.results import tally
 from sunder.harness.results.report import agreement, costs
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import decisive
 from sunder.harness.results.wording import duration
 from sunder.history import capture
 from sunder.history.controls import list_controls
@@ -44,6 +42,9 @@ def list_clues(result: Result) -> list[str]:
     """Returns the clues to the worst anomaly, the most telling first."""
     if not (result.anomalies and result.history.harness_events):
         return []
+    from sunder.harness.results.report.run_data import RunData
+    from sunder.harness.results.report.why import decisive
+
     folder, (worst, *others) = result.folder, result.anomalies
     events, polls = (
         capture.read(folder / each) if folder else () for each in (run_files.CAPTURE, run_files.CHANGES)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sunder.history.formats import edn
-from sunder.history.formats.edn import Keyword, Set, Symbol, Tagged, Vector, text_of
+from sunder.history.formats.edn import Keyword, List, Set, Symbol, Tagged, text_of
 from sunder.history.formats.events import scalar
 from sunder.history.history import Malformed
 
@@ -101,7 +101,7 @@ _VALUES = st.recursive(
     | st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
     | st.sampled_from([Keyword("a"), Keyword("n/b"), Fraction(22, 7)]),
     lambda inner: (
-        st.lists(inner, max_size=4).map(Vector)
+        st.lists(inner, max_size=4).map(List)
         | st.lists(inner, max_size=4)
         | st.dictionaries(st.sampled_from([Keyword("k"), Keyword("l"), "m", 1]), inner, max_size=3)
         | st.lists(st.integers(), max_size=3, unique=True).map(Set)
