@@ -73,7 +73,7 @@ class Scope(msgspec.Struct, frozen=True):
 
 def _cover_each_kind(history: History) -> dict[str, Scope]:
     with suppress(NoColumns):
-        if history.suits_kernels and "client" not in vars(history):
+        if history.prefers_columns:
             return _cover_columns(history)
     kinds: dict[str, list[Operation]] = {}
     for op in history.client:

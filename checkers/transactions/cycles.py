@@ -21,7 +21,7 @@ import msgspec
 from sunder.checkers.search import patience
 from sunder.checkers.transactions.dependencies import Dependency, Graph, Kind
 
-Edges = dict[int, dict[int, list[Dependency]]]
+Edges = dict[int, dict[int, tuple[Dependency, ...]]]
 Node = int
 """Represents a transaction in a path: twice its number, plus 1 if the path reached it through an `rw` edge."""
 
@@ -223,12 +223,9 @@ def cycles(
     `orders` maps kinds of order, such as `realtime`, to pairs of transactions in this order. `indefinite` lists the
     transactions without an answer.
     """
-    edges: Edges = {a: dict(following) for a, following in graph.edges.items()}
+    edges: Edges = {a: graph.edges[a] for a in nodes if a in graph.edges}
     plain = _in_cycles(edges, nodes)
-    ordered = {a: {b: list(why) for b, why in following.items()} for a, following in edges.items()}
-    for order, pairs in orders.items():
-        for a, b in pairs:
-            ordered.setdefault(a, {}).setdefault(b, []).append(Dependency(order))
+    ordered = _with(edges, ((a, b, Dependency(order)) for order, pairs in orders.items() for a, b in pairs))
     left = _in_cycles(ordered, nodes)
     if not left:
         return []
@@ -349,5 +346,5 @@ def _with_reads(edges: Edges, graph: Graph, nodes: Collection[int]) -> Edges:
 def _with(edges: Edges, added: Iterable[tuple[int, int, Dependency]]) -> Edges:
     more = {a: dict(following) for a, following in edges.items()}
     for a, b, dependency in added:
-        more.setdefault(a, {})[b] = [*more.get(a, {}).get(b, []), dependency]
+        more.setdefault(a, {})[b] = (*more.get(a, {}).get(b, ()), dependency)
     return more

@@ -18,10 +18,10 @@ A transaction without an answer is part of the graph only if one of its writes w
 committed.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from functools import cached_property
-from itertools import pairwise
+from itertools import accumulate, chain, pairwise
 from typing import Any, Literal, cast
 
 import msgspec
@@ -81,7 +81,7 @@ class Graph:
     """
 
     def __init__(self) -> None:
-        self.edges: defaultdict[int, dict[int, list[Dependency]]] = defaultdict(dict)
+        self.edges: defaultdict[int, dict[int, tuple[Dependency, ...]]] = defaultdict(dict)
         self.unordered: list[list[int]] = []
         """Lists for each key the transactions whose appends were never read. The order of these appends is unknown."""
         self.untried = False
@@ -124,9 +124,9 @@ class Graph:
 
     def add(self, source: int, destination: int, dependency: Dependency) -> None:
         if source != destination:
-            known = self.edges[source].setdefault(destination, [])
-            if all(each.kind != dependency.kind for each in known):
-                known.append(dependency)
+            known = self.edges[source].get(destination, ())
+            if not known or all(each.kind != dependency.kind for each in known):
+                self.edges[source][destination] = (*known, dependency)
 
 
 class _Key:
@@ -186,7 +186,8 @@ class Inference:
         self._collect()
         self.committed = self._find_committed(known)
         self._certain = frozenset(self.committed)
-        for key, content in self._keys.items():
+        for key in [*self._keys]:
+            content = self._keys.pop(key)  # frees its memory while the graph grows
             if content.ambiguous:
                 self.undecided[key] = (
                     "one value was written twice, or equals the initial value, so it is unclear which write a read returned"
@@ -206,7 +207,8 @@ class Inference:
             else:
                 self._infer(key, content)
         for t in self.committed:
-            if found[t].status == "ok":
+            steps = found[t].steps
+            if found[t].status == "ok" and len({step.key for step in steps}) < len(steps):
                 self._look_inside(t)
 
     def _collect(self) -> None:
@@ -273,8 +275,9 @@ class Inference:
         readers = _group_readers(content, order)
         for version, ts in readers.items():
             if version in writers:
+                read = Dependency("wr", key, None, version)
                 for t in ts:
-                    self.graph.add(writers[version], t, Dependency("wr", key, None, version))
+                    self.graph.add(writers[version], t, read)
         after = defaultdict[Any, list[Any]](list)
         self.graph.versions.append(_Versions(key, after, writers, readers, order or []))
         for old, new in following:
@@ -283,8 +286,9 @@ class Inference:
             after[old].append(new)
             if old in writers:
                 self.graph.add(writers[old], writers[new], Dependency("ww", key, old, new))
+            missed = Dependency("rw", key, old, new)
             for t in readers.get(old, ()):
-                self.graph.add(t, writers[new], Dependency("rw", key, old, new))
+                self.graph.add(t, writers[new], missed)
 
     def _pair_appends(self, order: list[Any], writers: dict[Any, int]) -> list[tuple[Any, Any]]:
         """Returns each version of a list with those that may directly follow it."""
@@ -348,10 +352,9 @@ class Inference:
 
     def _look_for_lost_updates(self, key: Any, content: _Key) -> None:
         """Finds transactions that read the same version of the key and both replaced it."""
-        updated = dict[Any, int]()
+        updated, writers = dict[Any, int](), {*content.writer.values()}
         for t in dict.fromkeys(t for t, _ in content.reads):
-            base = self._read_first(t, key)
-            if base is None or all(step.f == "r" or step.key != key for step in self.transactions[t].steps):
+            if t not in writers or (base := self._read_first(t, key)) is None:
                 continue
             if (other := updated.setdefault(base, t)) != t:
                 found = f"{key} empty" if base == INITIAL else f"{base} in {key}"
@@ -396,7 +399,8 @@ class Inference:
                 )
         order = list(dict.fromkeys(element for element in longest[:agreed] if element in content.writer))
         place = {value: i for i, value in enumerate(order)}
-        for t in dict.fromkeys(content.writer[value] for value in order):
+        appends = Counter(content.writer[value] for value in order)
+        for t in (t for t, count in appends.items() if count > 1):
             own = [
                 s.value
                 for s in self.transactions[t].steps
@@ -469,33 +473,27 @@ class Inference:
 def _group_readers(content: _Key, order: list[Any] | None) -> defaultdict[Any, list[int]]:
     """Returns the transactions that read each version. `order` is that of a list's elements."""
     readers = defaultdict[Any, list[int]](list)
+    ordered = tuple(order or ())
     for t, read in content.reads:
-        if order is None:
-            readers[_version(read)].append(t)
-        elif _is_prefix(read, order):
+        elements = _elements(read)
+        if order is None or elements == ordered[: len(elements)]:
+            readers[_version(elements)].append(t)
             # If a transaction read its own append, it also read the version before this append.
-            elements = _elements(read)
-            before = next((i for i in range(len(elements), 0, -1) if content.writer[elements[i - 1]] != t), 0)
-            for version in dict.fromkeys((_version(elements), _version(elements[:before]))):
-                readers[version].append(t)
+            if order and elements and content.writer[elements[-1]] == t:
+                readers[_version(tuple(e for e in elements if content.writer[e] != t))].append(t)
     return readers
 
 
 def _elements(read: Any) -> tuple[Any, ...]:
     """Returns the elements of a list, or the value of a register as the only element."""
     if isinstance(read, tuple):
-        return cast("tuple[Any, ...]", read)
+        return read  # pyright: ignore[reportUnknownVariableType]  a cast would cost a call
     return () if read is None else (read,)
 
 
 def _version(read: Any) -> Any:
     elements = _elements(read)
     return elements[-1] if elements else INITIAL
-
-
-def _is_prefix(read: Any, order: list[Any]) -> bool:
-    elements = _elements(read)
-    return list(elements) == order[: len(elements)]
 
 
 def _format_value(value: Any) -> str:
@@ -505,6 +503,44 @@ def _format_value(value: Any) -> str:
         else str(list(_elements(value)))
         if isinstance(value, tuple)
         else str(value)
+    )
+
+
+def find_suspects(graph: Graph, found: list[Transaction], committed: list[int]) -> list[int]:
+    """Returns the transactions that may be part of a cycle of dependencies and orders. A correct history has none.
+
+    Sorts the transactions topologically (Kahn, 1962), but never against real time. If a cycle blocks this, the
+    transaction that ended first comes next. Each cycle then lies within the spans of the dependencies that point backwards.
+    """
+    waiting = Counter(chain.from_iterable(graph.edges.values()))
+    """For each transaction, the number of unsorted transactions on which it depends."""
+    position: dict[int, int] = {}
+    ready: list[int] = []
+    begun, not_begun = set[int](), committed[::-1]
+
+    def place(t: int) -> None:
+        position[t] = len(position)
+        for later in graph.edges.get(t, ()):
+            waiting[later] -= 1
+            if not waiting[later] and later in begun and later not in position:
+                ready.append(later)
+
+    for first in sorted(committed, key=lambda t: found[t].completed):
+        while not_begun and found[not_begun[-1]].invoked <= found[first].completed:
+            begun.add(t := not_begun.pop())
+            if not waiting.get(t):
+                ready.append(t)
+        while first not in position:
+            place(ready.pop() if ready else first)
+
+    reach = [-1] * len(position)
+    """For each position, the last position from which a dependency points back to it."""
+    for t, following in graph.edges.items():
+        for later in following:
+            if position[later] < position[t]:
+                reach[position[later]] = max(reach[position[later]], position[t])
+    return sorted(
+        t for (t, at), end in zip(position.items(), accumulate(reach, max), strict=True) if at <= end
     )
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, cast
 import msgspec
 
 from sunder.checkers.isolation_levels import Guarantee
-from sunder.checkers.transactions.dependencies import Inference
+from sunder.checkers.transactions.dependencies import Inference, find_suspects
 from sunder.checkers.transactions.transaction import Transaction, transactions
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History
@@ -51,8 +51,10 @@ def select_all(history: History, guarantee: Guarantee) -> Selection:
     read = {step.key for t in found if t.status == "ok" for step in t.steps if step.f == "r"}
     written = {step.key for t in inference.committed for step in found[t].steps if step.f != "r"}
     final = any(t.final for t in found)
-    committed, tested = inference.committed, bool(read & written)
-    return Selection(found, inference, committed, len(found), len(committed), tested, final)
+    suspects = find_suspects(inference.graph, found, inference.committed)
+    return Selection(
+        found, inference, suspects, len(found), len(inference.committed), bool(read & written), final
+    )
 
 
 def select(history: History, guarantee: Guarantee) -> Selection:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 from typing import Any, Literal, cast
 
 import msgspec
@@ -134,39 +134,44 @@ def without_first_values(found: list[Transaction], guarantee: Guarantee) -> list
 
 def read_transaction(operation: Operation) -> Transaction:
     """Reads the transaction of an operation. Raises Malformed if its value is not a transaction."""
-    value = operation.value
-    steps = tuple(_steps(value, operation.type == "ok", operation.index))
+    steps = _read_steps(operation.value, operation.type == "ok", operation.index)
     final = bool(operation.meta.get("final"))
     begin, end = operation.index, operation.end
     return Transaction(begin, operation.process, operation.type, begin, end, steps, final)
 
 
-def _steps(value: Any, answered: bool, index: int) -> Iterator[Step]:
-    if not isinstance(value, list | tuple):
+_SEQUENCE = list | tuple
+_SCALARS = frozenset({int, str, float, bool, type(None)})
+
+
+def _read_steps(value: Any, answered: bool, index: int) -> tuple[Step, ...]:
+    if not isinstance(value, _SEQUENCE):
         raise Malformed(f"event {index}: a transaction is a list of [f, key, value], not {value!r}")
+    steps: list[Step] = []
     for step in cast("list[Any]", value):
-        if not isinstance(step, list | tuple) or len(cast("list[Any]", step)) != 3:
-            raise Malformed(f"event {index}: a step of a transaction is [f, key, value], not {step!r}")
-        f, key, content = cast("list[Any]", step)
-        if f not in ("r", "w", "append"):
-            raise Malformed(f"event {index}: {f!r} is not a step of a transaction: use r, w or append")
-        read = f == "r"
-        yield Step(
-            f,
-            _scalar(key, index),
-            _version(content, index) if answered or not read else None,
-            answered or not read,
-        )
+        match step:
+            case ["r", key, _] if not answered:
+                steps.append(Step("r", _scalar(key, index), None, known=False))
+            case ["r" | "w" | "append" as f, key, content]:
+                steps.append(Step(f, _scalar(key, index), _version(content, index)))
+            case [f, _, _]:
+                raise Malformed(f"event {index}: {f!r} is not a step of a transaction: use r, w or append")
+            case _:
+                raise Malformed(f"event {index}: a step of a transaction is [f, key, value], not {step!r}")
+    return tuple(steps)
 
 
 def _version(value: Any, index: int) -> Any:
     """Returns the content of a key. Converts lists to tuples, so that they can be compared and hashed."""
-    if isinstance(value, list | tuple):
-        return tuple(_scalar(each, index) for each in cast("list[Any]", value))
-    return _scalar(value, index)
+    if not isinstance(value, _SEQUENCE):
+        return _scalar(value, index)
+    elements = tuple(cast("list[Any]", value))
+    return (
+        elements if _SCALARS.issuperset(map(type, elements)) else tuple(_scalar(v, index) for v in elements)
+    )
 
 
 def _scalar(value: Any, index: int) -> Any:
-    if isinstance(value, list | dict | tuple | set):
+    if type(value) not in _SCALARS and isinstance(value, list | dict | tuple | set):
         raise Malformed(f"event {index}: keys and values of transactions are numbers or text, not {value!r}")
     return value

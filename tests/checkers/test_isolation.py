@@ -16,6 +16,7 @@ from sunder.checkers.running import run_checker
 from sunder.checkers.transactions import cycles
 from sunder.checkers.transactions.dependencies import (
     Inference,
+    find_suspects,
     partition_order,
     process_order,
     realtime_order,
@@ -303,3 +304,21 @@ def test_a_dirty_read_does_not_prove_a_commit(level: str, valid: Valid) -> None:
     """
     verdict = run_checker("transactions", parse(events, Header(guarantees={"transactions": level})))
     assert verdict.valid is valid, verdict.reason
+
+
+def test_the_suspects_have_the_same_cycles_as_all_transactions() -> None:
+    left_out = 0
+    for seed in range(300):
+        inference = Inference(random_transactions.history(seed, transactions=8))
+        found, graph = inference.transactions, inference.graph
+        suspects = find_suspects(graph, found, inference.committed)
+        among_all, among_suspects = (
+            cycles.cycles(
+                graph, {"process": process_order(found, t), "realtime": realtime_order(found, t)}, t
+            )
+            for t in (inference.committed, suspects)
+        )
+        assert among_suspects == among_all, seed
+        assert bool(suspects) == bool(among_all), seed
+        left_out += len(suspects) < len(inference.committed)
+    assert left_out > 100
