@@ -7,7 +7,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from sunder.checkers.search import Call, Object, Result, search
+from sunder.checkers.search import Call, Object, Result, find_last_states
 from sunder.checkers.verdict import Anomaly, Step, Undecidable, anomaly
 from sunder.history.history import NEVER, Operation
 
@@ -191,7 +191,7 @@ def _effect(of: Modelled, call: Call) -> str:
         for c in of.calls
         if c.start < call.end
     ]
-    states = search(of.only(before), STATES_MAX).states if call.end != NEVER else ()
+    states = find_last_states(of.only(before), STATES_MAX) if call.end != NEVER else ()
     return (
         f"the state is then {of.states[next(iter(states))]!r}"
         if len(states) == 1

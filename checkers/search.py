@@ -9,15 +9,26 @@ result of another call depends on them. Four rules keep the number of configurat
 * Of several equal calls, the one that ends first takes effect first.
 * An unanswered call takes effect only if the next call notices the difference.
 * A configuration is dropped if another one has the same state but relies on fewer unanswered calls.
+
+With many timeouts, there are still too many ways to choose the unanswered calls. So `search` tries approximations first:
+
+* A greedy search uses unanswered calls only if a result has no other explanation.
+* A strict search keeps only `width` ways to each state, and drops the others.
+* A lenient search merges the others, and so may use an unanswered call twice.
+
+An order that a greedy or strict search finds is valid. If a lenient search finds none, there is none. The width grows
+until one of them decides.
 """
 
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from copy import copy
-from typing import Any, NamedTuple, Self, TypeVar
+from itertools import count
+from operator import itemgetter
+from typing import Any, Literal, NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -25,6 +36,9 @@ from sunder.history.history import NEVER, Operation
 
 STATES_MAX = 1_000_000
 """The maximum number of configurations to visit for one object. Beyond this limit, the search gives up."""
+
+LONG_CALLS = 10_000
+"""For an object with more calls than this, the limit grows in proportion."""
 
 patience: ContextVar[float] = ContextVar("patience", default=1.0)
 """A factor by which STATES_MAX is multiplied. The option `--time` raises this factor."""
@@ -80,19 +94,32 @@ class Object:
 
 class Result(NamedTuple):
     impossible: Call | None = None
-    """The first call whose result contradicts earlier results."""
+    """The first call whose result was found to contradict earlier results."""
     exhausted: bool = False
     """Whether the search gave up because it had visited too many configurations."""
     visited: int = 0
     states: frozenset[Any] = frozenset()
-    """The states in which the impossible call was tried. If all calls are possible, these are the states after the last
-    call."""
+    """Includes all states in which the impossible call may have been made."""
 
 
 def search(of: Object, states_max: int | None = None) -> Result:
     """Searches for an order of the object's calls. Visits at most `states_max` configurations."""
-    limit = int(STATES_MAX * patience.get())
-    return _Search(of, limit if states_max is None else min(states_max, limit)).run()
+    limit = int(STATES_MAX * patience.get() * max(1, len(of.calls) / LONG_CALLS))
+    limit = limit if states_max is None else min(states_max, limit)
+    approximations, visited = _list_approximations(), 0
+    while True:
+        approximation = next(approximations)
+        found = _Search(of, approximation, limit, visited).run()
+        is_proof = (found.impossible is not None) == (approximation.kind == "lenient")
+        if found.exhausted or approximation.is_exact or is_proof:
+            return found
+        visited = found.visited
+
+
+def find_last_states(of: Object, states_max: int) -> set[Any]:
+    """Returns the states that are possible after all calls. Returns none if this takes more than `states_max` visits."""
+    exact = _Search(of, _Approximation("strict", width=states_max), states_max, visited=0)
+    return set() if exact.run().exhausted else {state for state, _ in exact.configurations}
 
 
 class Kind(dict[Any, Sequence[Any]]):
@@ -107,7 +134,7 @@ class Kind(dict[Any, Sequence[Any]]):
         return following
 
 
-class _Running(NamedTuple):
+class _Running(msgspec.Struct, order=True, gc=False):
     """A running call. `bit` represents it in a configuration."""
 
     end: int
@@ -120,82 +147,149 @@ Configuration = tuple[Any, int]
 """A state, and the bits of the running calls that have taken effect."""
 
 
+class _Approximation:
+    """Chooses among ways to the same state that differ only in their unanswered calls. A way is the bits of its calls."""
+
+    def __init__(self, kind: Literal["greedy", "strict", "lenient"], width: int) -> None:
+        self.kind, self._width = kind, width
+        self.is_exact = True
+        """Whether no way has been dropped or merged so far."""
+
+    def add(self, kept: list[int], way: int) -> int | None:
+        """Adds a way to those that are kept. Returns what was added, or None if the way was dropped."""
+        for other in kept:
+            if not other & ~way:
+                return None
+        kept[:] = [other for other in kept if way & ~other]
+        if len(kept) >= self._width:
+            self.is_exact = False
+            if self.kind == "lenient":
+                kept.remove(nearest := min(kept, key=lambda other: (other ^ way).bit_count()))
+                return self.add(kept, way & nearest)
+            if way.bit_count() >= (longest := max(kept, key=int.bit_count)).bit_count():
+                return None
+            kept.remove(longest)
+        kept.append(way)
+        return way
+
+
+def _list_approximations() -> Iterator[_Approximation]:
+    yield _Approximation("greedy", width=1)
+    for power in count():
+        yield _Approximation("strict", width=4**power)
+        yield _Approximation("lenient", width=4**power)
+
+
 class _Search:
-    def __init__(self, of: Object, states_max: int) -> None:
+    def __init__(self, of: Object, approximation: _Approximation, states_max: int, visited: int) -> None:
         self._of = of
+        self._approximation = approximation
         self._states_max = states_max
+        self._visited = visited
         self._kinds: dict[Hashable, Kind] = {}
-        self._configurations: set[Configuration] = {(of.initial, 0)}
+        self.configurations: set[Configuration] = {(of.initial, 0)}
+        self._running: dict[int, _Running] = {}
+        """Maps each bit that is in use to its call."""
+        self._free: list[int] = []
         self._reads: list[_Running] = []
         self._writes: dict[int, list[_Running]] = {}
-        """All running calls that are not in `_reads`, by kind. The calls of one kind are sorted by their end."""
+        """The other running calls that will be answered, by kind. The calls of one kind are sorted by their end."""
+        self._timeouts: dict[int, list[_Running]] = {}
+        """The unanswered calls, by kind."""
         self._unanswered = 0
         """Bit mask of the unanswered calls."""
         self._seen: frozenset[Any] = frozenset()
-        self._visited = 0
 
     def run(self) -> Result:
-        events = [(c.start, False, c) for c in self._of.calls]
-        events += [(c.end, True, c) for c in self._of.calls if c.end != NEVER]
-        events.sort(key=lambda event: event[0])
-        running: dict[int, _Running] = {}
-        free: list[int] = []
-        for _, ends, call in events:
-            if not ends:
-                running[call.start] = self._begin(call, free.pop() if free else 1 << len(running))
+        events = [(c.start, c) for c in self._of.calls]
+        events += [(c.end, c) for c in self._of.calls if c.end != NEVER]
+        events.sort(key=itemgetter(0))
+        begun: dict[int, _Running] = {}
+        for _, call in events:
+            if (each := begun.pop(call.start, None)) is None:
+                begun[call.start] = self._begin(call)
                 continue
-            each = running.pop(call.start)
-            without = set[Configuration]()
-            if call.optional:
-                without = {c for c in self._configurations if not c[1] & each.bit}
-            if not self._explain(each):
+            without = {c for c in self.configurations if not c[1] & each.bit} if call.optional else None
+            if (after := self._end(each)) is None:
                 return Result(exhausted=True, visited=self._visited)
-            self._configurations |= without
-            if not self._configurations:
+            self.configurations = after | without if without else after
+            if not self.configurations:
                 return Result(call, visited=self._visited, states=self._seen)
-            if each in self._reads:
-                self._reads.remove(each)
-            else:
-                alike = self._writes[id(each.kind)]
-                alike.remove(each)
-                if not alike:
-                    del self._writes[id(each.kind)]
-            free.append(each.bit)
-            self._configurations = self._of.end_call(self._configurations, call)
-        return Result(visited=self._visited, states=frozenset(state for state, _ in self._configurations))
+            self._remove(each, None if call.reads_only else self._writes)
+            self.configurations = self._of.end_call(self.configurations, call)
+            if self._unanswered:
+                self._remove_used()
+        return Result(visited=self._visited)
 
-    def _begin(self, call: Call, bit: int) -> _Running:
+    def _begin(self, call: Call) -> _Running:
         kind = self._kinds.get(call.what)
         if kind is None:
             kind = self._kinds[call.what] = Kind(self._of, call.what)
-        each = _Running(call.end, call.start, bit, kind)
+        bit = self._free.pop() if self._free else 1 << len(self._running)
+        each = self._running[bit] = _Running(call.end, call.start, bit, kind)
         if call.end == NEVER:
             self._unanswered |= bit
-        if call.reads_only and call.end != NEVER:
+            self._timeouts.setdefault(id(kind), []).append(each)
+        elif call.reads_only:
             self._reads.append(each)
-            self._configurations = {self._with_reads(*c) for c in self._configurations}
+            self.configurations = {(s, done | bit if kind[s] else done) for s, done in self.configurations}
         else:
             insort(self._writes.setdefault(id(kind), []), each)
         return each
 
-    def _explain(self, last: _Running) -> bool:
-        """Lets a call take effect, and drops all configurations in which this is impossible.
+    def _end(self, last: _Running) -> set[Configuration] | None:
+        """Returns the configurations in which a call has taken effect, or None if there are too many."""
+        if not self._timeouts:
+            return self._explain(last, self._writes)
+        if self._approximation.kind == "greedy" and (after := self._explain(last, self._writes)):
+            self._approximation.is_exact = False
+            return after
+        writes = {kind: [*alike, *self._timeouts.get(kind, ())] for kind, alike in self._writes.items()}
+        return self._explain(last, self._timeouts | writes)
 
-        Returns False if there are too many configurations.
-        """
-        bit = last.bit
-        after = {(state, done ^ bit) for state, done in self._configurations if done & bit}
+    def _remove(self, each: _Running, by_kind: dict[int, list[_Running]] | None) -> None:
+        if by_kind is None:
+            self._reads.remove(each)
+        elif len(alike := by_kind[id(each.kind)]) > 1:
+            alike.remove(each)
+        else:
+            del by_kind[id(each.kind)]
+        del self._running[each.bit]
+        self._free.append(each.bit)
+
+    def _remove_used(self) -> None:
+        """Removes the unanswered calls that have taken effect in all configurations."""
+        used = self._unanswered
+        for _, done in self.configurations:
+            used &= done
+        if used:
+            self._unanswered ^= used
+            self.configurations = {(state, done ^ used) for state, done in self.configurations}
+        while used:
+            self._remove(self._running[used & -used], self._timeouts)
+            used &= used - 1
+
+    def _explain(self, last: _Running, writes: dict[int, list[_Running]]) -> set[Configuration] | None:  # noqa: PLR0912  a hot loop, in which calls would cost time
+        """Does what `_end` does, but only these writes may take effect before the call."""
+        bit, answered = last.bit, ~self._unanswered
+        after = set[Configuration]()
         # Each entry has the current state, the calls that have taken effect, and an earlier state. If the last call is
         # unanswered and no other call has noticed its effect yet, the earlier state is the one before this last call.
         # Otherwise, it is the current state.
-        todo = [(state, done, state) for state, done in self._configurations if not done & bit]
-        tried = set(todo)
-        while todo:
-            state, done, unnoticed = todo.pop()
+        todo: list[tuple[Any, int, Any]] = []
+        tried: dict[tuple[Any, int, Any], list[int]] = {}
+        """The ways to each entry. The keys leave out the unanswered calls."""
+        for state, done in self.configurations:
+            if done & bit:
+                after.add((state, done ^ bit))
+            else:
+                todo.append((state, done, state))
+                tried.setdefault((state, done & answered, state), []).append(done)
+        for state, done, unnoticed in todo:
             self._visited += 1
             if self._visited > self._states_max:
-                return False
-            for alike in self._writes.values():
+                return None
+            for alike in writes.values():
                 for each in alike:
                     if not done & each.bit:
                         break
@@ -207,34 +301,31 @@ class _Search:
                 for new in following:
                     if each.end == NEVER and new == state:
                         continue
-                    _, taken = self._with_reads(new, done | each.bit)
+                    taken = done | each.bit
+                    for read in self._reads:  # reads take effect as soon as a state explains their results
+                        if read.kind[new]:
+                            taken |= read.bit
                     if taken & bit:
                         after.add((new, taken ^ bit))
                         continue
-                    noticed = each.end != NEVER or taken != done | each.bit
-                    configuration = (new, taken, new if noticed else state)
-                    if configuration not in tried:
-                        tried.add(configuration)
-                        todo.append(configuration)
+                    earlier = new if each.end != NEVER or taken != done | each.bit else state
+                    if (kept := tried.get(key := (new, taken & answered, earlier))) is None:
+                        tried[key] = [taken]
+                        todo.append((new, taken, earlier))
+                    elif (way := self._approximation.add(kept, taken)) is not None:
+                        todo.append((new, way, earlier))
         if not after:
             self._seen = frozenset(state for state, _, _ in tried)
-        self._configurations = self._least(after) if self._unanswered else after
-        return True
+        return self._choose(after) if self._unanswered and len(after) > 1 else after
 
-    def _with_reads(self, state: Any, done: int) -> Configuration:
-        """Lets running reads take effect if this state explains their results."""
-        for each in self._reads:
-            if each.kind[state]:
-                done |= each.bit
-        return state, done
-
-    def _least(self, configurations: set[Configuration]) -> set[Configuration]:
-        """Drops a configuration if another one has the same state, but relies on fewer unanswered calls."""
+    def _choose(self, configurations: set[Configuration]) -> set[Configuration]:
+        """Keeps only the best ways to each state."""
         alike: dict[Configuration, list[int]] = {}
-        for state, done in sorted(configurations, key=lambda c: (c[1] & self._unanswered).bit_count()):
-            kept = alike.setdefault((state, done & ~self._unanswered), [])
-            if all(less & ~done for less in kept):
-                kept.append(done)
+        for state, done in configurations:
+            if (kept := alike.get(key := (state, done & ~self._unanswered))) is None:
+                alike[key] = [done]
+            else:
+                self._approximation.add(kept, done)
         return {(state, done) for (state, _), kept in alike.items() for done in kept}
 
 
@@ -244,6 +335,9 @@ SHRINKING_CALLS_MAX = 200_000
 SHRINKING_STATES_MAX = 10_000
 """The maximum number of states to visit in one search. Each search tests whether some calls can be removed. If it reaches
 this limit, these calls are kept."""
+
+SHRINKING_VISITS_MAX = 300_000
+"""The maximum total number of states to visit while shrinking one witness."""
 
 SHRINKING_LAST = 8
 """The first step of shrinking tries to keep only the last calls, up to this number."""
@@ -264,17 +358,18 @@ def shrink(of: T, impossible: Call, search: Callable[[T, int], Result]) -> list[
         if c.start < impossible.end
     }
     needed = [c for c in calls if c.start in known]
-    judged = 0
+    judged = visited = 0
     # The calls that contradict each other are usually the last ones, so first try to remove all earlier ones.
     size = max(len(needed) - SHRINKING_LAST, 1)
     while size:
         at = 0
-        while at < len(needed) and judged < SHRINKING_CALLS_MAX:
+        while at < len(needed) and judged < SHRINKING_CALLS_MAX and visited < SHRINKING_VISITS_MAX:
             some = needed[at : at + size]
             tried = known | {c.start: of.forget(c) for c in some if c is not impossible}
             left = [c for c in tried.values() if c is not None]
-            judged += len(left)
-            if search(of.only(left), SHRINKING_STATES_MAX).impossible is not None:
+            found = search(of.only(left), SHRINKING_STATES_MAX)
+            judged, visited = judged + len(left), visited + found.visited
+            if found.impossible is not None:
                 known = tried
                 needed[at : at + size] = [c for c in some if c is impossible]
                 at += impossible in some

@@ -67,8 +67,8 @@ class Linearizability(Checker):
         left = None if guarantee.model else history.run_kernels(judge_with_kernels)
         if left is None:
             objects = history.by_key(*(() if guarantee.model else KINDS))
-            several = [[op for op in ops if _checkable(op, guarantee)] for ops in objects.values()]
-            number, reads = len(objects), sum(map(len, several))
+            several = [_count_checkable(ops, guarantee) for ops in objects.values()]
+            number, reads = len(objects), sum(several)
             changed = any(
                 found and _has_changed(ops, guarantee)
                 for found, ops in zip(several, objects.values(), strict=True)
@@ -124,11 +124,12 @@ def _judge_all(
     return found, undecided, exhausted
 
 
-def _checkable(op: Operation, guarantee: RegisterGuarantee) -> bool:
-    """Whether the operation's answer can contradict the answers of other operations."""
+def _count_checkable(ops: list[Operation], guarantee: RegisterGuarantee) -> int:
+    """Counts the operations whose answers can contradict the answers of other operations."""
     if guarantee.model:
-        return op.type == "ok" and op.value not in (None, op.invoke.value)
-    return op.type != "info" and not access(op, guarantee).writes_only
+        return sum(op.type == "ok" and op.value not in (None, op.invoke.value) for op in ops)
+    reads = (op for op in ops if op.f in ("get", "cas") and op.type != "info")
+    return sum(not access(op, guarantee).writes_only for op in reads)
 
 
 def _has_changed(ops: list[Operation], guarantee: RegisterGuarantee) -> bool:

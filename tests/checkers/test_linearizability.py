@@ -247,3 +247,52 @@ def test_a_small_history_is_judged_without_a_search_if_the_search_takes_too_long
     assert search(register_of(events)).exhausted
     verdict = Linearizability().check(History(Header(), events))
     assert verdict.valid is (Valid.INVALID if stale else Valid.VALID)
+
+
+def swaps(operations: int, *, timeouts: float, seed: int) -> list[Op]:
+    """Returns reads, writes and compare-and-sets of five values, as Jepsen makes them. Two clients work at once."""
+    random, events, value = Random(seed), list[Op](), None
+    for number in range(0, operations, 2):
+        done: list[Op] = []
+        for process in (number, number + 1):
+            f, old, new = random.choice(["get", "put", "cas"]), random.randrange(5), random.randrange(5)
+            events.append(op := Op(process, "invoke", f, "x", {"put": new, "cas": [old, new]}.get(f)))
+            is_answered = random.random() > timeouts
+            works = (f != "cas" or old == value) and (is_answered or random.random() < 0.5)
+            value = new if works and f != "get" else value
+            shown = [] if value is None else [value]
+            done.append(op.complete_as(("ok" if works else "fail") if is_answered else "info", shown))
+        events += done
+    return events
+
+
+def test_a_register_with_many_timeouts_is_valid() -> None:
+    history = History(Header(), swaps(3_000, timeouts=0.1, seed=1))
+    assert Linearizability().check(history).valid is Valid.VALID
+
+
+def test_a_stale_read_after_many_timeouts_is_found() -> None:
+    events = swaps(600, timeouts=0.1, seed=1)
+    events += parse("""
+        a invoke put 7 key=x
+        a ok     put 7 key=x
+        a invoke put 8 key=x
+        a ok     put 8 key=x
+        a invoke get key=x
+        a ok     get [7] key=x
+    """).events
+    [stale] = Linearizability().check(History(Header(), events)).anomalies
+    assert stale.message.startswith("Stale read: get of x (event 1204) returned 7")
+
+
+def test_the_approximations_agree_with_an_exact_search() -> None:
+    verdicts: list[bool] = []
+    for seed in range(150):
+        events, random = swaps(40, timeouts=0.25, seed=seed), Random(seed)
+        for at, event in enumerate(events):
+            if (event.type, event.f) == ("ok", "get") and at > 30 and random.random() < 0.5:
+                events[at] = event.complete_as("ok", [random.randrange(5)])
+        of = register_of(events)
+        verdicts.append(search(of).impossible is None)
+        assert verdicts[-1] == bool(search_module.find_last_states(of, 10**6)), seed
+    assert 30 < sum(verdicts) < 120
