@@ -1,4 +1,4 @@
-"""Large values: with `--large-values`, clients get some of their numbers as long text, such as `large.41.qhxw...`.
+"""Large values: with `--set large_values=true`, clients get some of their numbers as long text, such as `large.41.qhxw...`.
 
 The text depends only on the number and on the limit of the run. So a replay writes the same bytes, an answer can be
 checked without memory, and the history keeps only the number.

@@ -134,9 +134,9 @@ class Ledger:
         entry = min(self.counts, key=self._rank)
         op, count = self.first[entry], self.counts[entry]
         naming = (
-            "give its whole text to --known-error"
+            "give its whole text with --set known_errors=TEXT"
             if entry.error_class in DEFECTS
-            else "name it with --known-error WORDS"
+            else "name it with --set known_errors=WORDS"
         )
         advice = OF_CLIENT.get(
             entry.error_class,

@@ -280,7 +280,7 @@ def _proof(history: History, excuses: Excuses, scan: Scan, node: str, excepted: 
     if dead := _find_stray_shutdown(history, excuses, scan.matches[node]):
         return mark_unmet(
             name,
-            f"a thread of {node} ended as in a shutdown, but no fault explains one: {dead.text}. If it may, use --known-line",
+            f"a thread of {node} ended as in a shutdown, but no fault explains one: {dead.text}. If it may, add the line to known_lines",
         )
     if excepted and scan.left_out.get(node):
         return mark_unmet(
@@ -314,7 +314,7 @@ def _describe_stacks(scan: Scan) -> list[str]:
                 f"a stack trace of an unknown form at line {each.line} of {log}: {each.text[:160]} | {frames}"
             )
             found.setdefault(frames, text)
-    advice = "declare such a line with --alarm-line or --known-line"
+    advice = "declare such a line with --set alarm_lines=REGEX or --set known_lines=REGEX"
     return [*[*found.values()][:STACKS_MAX], advice] if found else []
 
 

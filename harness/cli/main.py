@@ -43,6 +43,9 @@ COMMON = (
 )
 """The commands that `--help` describes."""
 
+RENAMED = {("sunder exec", "--out"): "--output DIRECTORY", ("sunder new", "--into"): "--output DIRECTORY"}
+"""Flags of earlier versions, each with its replacement."""
+
 
 class Commands(click.Group):
     """Imports a command's module only when that command is used, so that `sunder --help` is fast."""
@@ -158,6 +161,7 @@ def call(arguments: Sequence[str]) -> int:
 
 
 def _no_such_option(problem: click.NoSuchOption) -> str:
+    from sunder.harness.cli.settings_options import WithSettings
     from sunder.harness.config.registry import DATABASES
     from sunder.harness.core.spec.database import list_options
 
@@ -168,6 +172,11 @@ def _no_such_option(problem: click.NoSuchOption) -> str:
     )
     if where == "sunder run" and name in list_options(DATABASES[BUILT_IN]):
         remedy = f"write `--option {name}=VALUE`"
+    if (renamed := RENAMED.get((where, problem.option_name))) is not None:
+        remedy = f"write `{renamed}`"
+    command = problem.ctx and problem.ctx.command
+    if isinstance(command, WithSettings) and (replacement := command.find_replacement(problem.option_name)):
+        remedy = f"write `{replacement}`"
     return f"unknown option {problem.option_name!r}: {remedy}"
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any
 
@@ -10,14 +10,15 @@ import click
 from msgspec.structs import replace
 
 from sunder.harness.cli.options import load_named_plugins
-from sunder.harness.common.options import Option
+from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.options import SET, Option
 from sunder.harness.config.configuration import list_options
 
 HELP_ALL = "--help-all"
 
 
 class WithSettings(click.Command):
-    """A command with an option for each setting that `takes` accepts. The world of a plugin may add settings.
+    """A command that has the settings that `takes` accepts: each as a flag, or through `--set`. A plugin's world may add some.
 
     These options have no defaults, because the settings can also come from the environment or a file.
     `--help` shows only the parameters that `brief` names, by default the command's own. `--help-all` shows all.
@@ -37,7 +38,7 @@ class WithSettings(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         known = {each.name: each for each in self.get_params(ctx) if isinstance(each, click.Option)}
         for key, value in self.find_defaults(ctx).items():
-            if self._takes(setting := list_options()[key]):
+            if key in known and self._takes(setting := list_options()[key]):
                 known[key] = _make_option(replace(setting, default=value))
         if ctx.meta.get(HELP_ALL):
             groups, more = self.group_options() or {"Options": [*known]}, []
@@ -46,6 +47,17 @@ class WithSettings(click.Command):
         for title, names in groups.items():
             with formatter.section(title):
                 formatter.write_dl([*(_make_row(known[name], ctx) for name in names if name in known), *more])
+        if ctx.meta.get(HELP_ALL) and (rows := self.describe_rare_settings()):
+            with formatter.section(f"Settings without a flag ({SET} KEY=VALUE)"):
+                formatter.write_dl(rows)
+
+    def list_settings(self) -> dict[str, Option]:
+        return {key: each for key, each in list_options().items() if self._takes(each)}
+
+    def describe_rare_settings(self) -> list[tuple[str, str]]:
+        """Returns `KEY=VALUE` and the help text of each setting without a flag."""
+        rare = (each for each in self.list_settings().values() if not each.has_flag)
+        return [(f"{each.key}={each.metavar or 'true|false'}", each.help) for each in rare]
 
     def find_defaults(self, ctx: click.Context) -> dict[str, Any]:
         """Returns the defaults that differ from those of the built-in store. None stands for an unknown one."""
@@ -56,17 +68,55 @@ class WithSettings(click.Command):
         return {}
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
-        own = (_make_option(each) for each in list_options().values() if self._takes(each))
-        return [*own, *super().get_params(ctx)]
+        settings = self.list_settings().values()
+        own = [_make_option(each) for each in settings if each.has_flag]
+        return [*own, *([_SET] if len(own) < len(settings) else []), *super().get_params(ctx)]
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[HELP_ALL] = HELP_ALL in args
         args = ["--help" if each == HELP_ALL else each for each in args]
         try:
-            return super().parse_args(ctx, [*args])
+            rest = super().parse_args(ctx, [*args])
         except click.NoSuchOption:
             load_named_plugins(args)
-            return super().parse_args(ctx, args)
+            rest = super().parse_args(ctx, args)
+        ctx.params |= self._read_assignments(ctx.params.pop("assignments", ()), ctx)
+        return rest
+
+    def _read_assignments(self, assignments: Sequence[str], context: click.Context) -> dict[str, Any]:
+        """Returns the values of `--set`, as flags would give them. A setting that is not assigned is None."""
+        settings = self.list_settings()
+        found: dict[str, Any] = {key: None for key, each in settings.items() if not each.has_flag}
+        for assignment in assignments:
+            name, has_value, value = assignment.partition("=")
+            if (setting := list_options().get(name.replace("-", "_"))) is None:
+                raise refuse_unknown("setting", name, settings)
+            if setting.key not in settings:
+                raise UsageError(f"`{context.command_path}` cannot change the setting {name}: leave it out")
+            if not has_value:
+                raise UsageError(f"{SET} {name} has no value: write `{setting.usage}`")
+            if context.params.get(setting.key) is not None:
+                raise UsageError(f"--{setting.name} and {SET} both choose {name}: leave one of them out")
+            found[setting.key] = [*(found[setting.key] or ()), value] if setting.form.is_repeated else value
+        return found
+
+    def find_replacement(self, flag: str) -> str | None:
+        """Returns what users write for a setting that has no flag, such as `--set hold=DURATION` for `--hold`."""
+        for each in self.list_settings().values():
+            names = (each.name, each.key.replace("_", "-"))
+            if not each.has_flag and flag.removeprefix("--") in names:
+                return each.usage
+            if not (each.has_flag or each.metavar) and flag.removeprefix("--no-") in names:
+                return " ".join(each.spell(False))
+        return None
+
+
+_SET = click.Option(
+    [SET, "assignments"],
+    multiple=True,
+    metavar="KEY=VALUE",
+    help=f"choose any setting, also one without a flag; {HELP_ALL} lists them; may be repeated",
+)
 
 
 def _make_row(option: click.Option, context: click.Context) -> tuple[str, str]:
@@ -87,13 +137,7 @@ def _make_option(each: Option) -> click.Option:
     if isinstance(each.default, bool) or not each.metavar:
         return click.Option([f"--{each.name}/--no-{each.name}", each.key], help=each.help, default=None)
     more: dict[str, Any] = {"multiple": True, "callback": _join} if each.key == "options" else {}
-    if each.form.is_repeated:
-        more = {"multiple": True, "callback": _list}
     return click.Option([f"--{each.name}", each.key], help=each.help, metavar=each.metavar, **more)
-
-
-def _list(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> list[str] | None:
-    return [*values] or None
 
 
 def _join(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> str | None:

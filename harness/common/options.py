@@ -22,6 +22,8 @@ Phrase = NewType("Phrase", str)
 Pattern = NewType("Pattern", str)
 """A regular expression."""
 
+SET = "--set"
+
 METAVAR_MAX = 24
 """The maximum length of a list of possible values in the help. Longer lists are not shown."""
 
@@ -45,6 +47,9 @@ class Help(msgspec.Struct, frozen=True):
     only_in: Literal["", "simulator", "real nodes"] = ""
     """Where the setting has an effect. Empty means everywhere."""
 
+    has_flag: bool = True
+    """A setting that few users need has no flag of its own. They write it into a file, or use `--set KEY=VALUE`."""
+
 
 class Form(msgspec.Struct, frozen=True):
     """How to read and write values of one type. `read` raises ValueError for an invalid value."""
@@ -55,7 +60,7 @@ class Form(msgspec.Struct, frozen=True):
     choices: tuple[Any, ...] = ()
     """All possible values, if there are only a few."""
     is_repeated: bool = False
-    """Whether each item needs a flag of its own, because it may contain commas."""
+    """Whether each item must be given by itself, because it may contain commas."""
 
 
 class Option(Help, frozen=True, kw_only=True):
@@ -65,7 +70,7 @@ class Option(Help, frozen=True, kw_only=True):
     form: Form
     default: Any
     varies: tuple[Any, ...] = ()
-    """The values from which the seed chooses with `--vary`, besides the default."""
+    """The values from which the seed chooses with the setting `vary`, besides the default."""
     is_tuning: bool = False
     """Whether the option changes no guarantee, so that shrinking may reset it."""
     protects_from: tuple[str, ...] = ()
@@ -86,6 +91,19 @@ class Option(Help, frozen=True, kw_only=True):
     @property
     def variable(self) -> str:
         return f"SUNDER_{self.key.upper()}"
+
+    @property
+    def usage(self) -> str:
+        """How users give the setting on the command line, such as `--hosts FILE` or `--set hold=DURATION`."""
+        return " ".join(self.spell(self.metavar or True))
+
+    def spell(self, value: str | bool) -> list[str]:
+        """Returns the words of a command line that choose this value."""
+        if not self.has_flag:
+            return [SET, f"{self.key}={_word(value)}"]
+        if isinstance(value, bool):
+            return [f"--{self.name}" if value else f"--no-{self.name}"]
+        return [f"--{self.name}", value]
 
     def read(self, value: Any) -> Any:
         """Reads a value that a user wrote. Raises ValueError if the value is invalid or out of range."""
@@ -149,6 +167,7 @@ def option(
     protects_from: Sequence[str] = (),
     metavar: str = "",
     name: str = "",
+    has_flag: bool = True,
 ) -> Any:
     """Declares an option of a client, a database or a world, such as `acks = sunder.option("replicas that must store a record",
     "all", "1")`.
@@ -156,13 +175,13 @@ def option(
     Users choose its value with `--option acks=1`, and the methods find it in `self.acks`. If `others` are given, users
     can choose only the default or one of these values. Otherwise, any value of the default's type is allowed.
 
-    `varies` lists values that change no guarantee, such as thresholds that a short run reaches. With `--vary`, the seed
+    `varies` lists values that change no guarantee, such as thresholds that a short run reaches. With the setting `vary`, the seed
     chooses among them and the default. If the default is known to fail under some faults, such as `power-loss`, and these
     values must not, list the faults in `protects_from`. Shrinking then keeps the option as long as it keeps such a fault,
     and the seed does not combine the default with one.
 
     The option of a world is a flag of its own, such as `--zone`. `name` replaces the attribute's name there, and `metavar`
-    stands for the value in the help.
+    stands for the value in the help. With `has_flag=False`, users write `--set zone=VALUE` instead.
 
     Raises UsageError for values that users cannot write.
     """
@@ -178,6 +197,7 @@ def option(
         description=description,
         metavar=metavar or form.metavar,
         name=name,
+        has_flag=has_flag,
         field="",
         form=form,
         default=default,

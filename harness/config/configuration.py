@@ -334,10 +334,7 @@ def placeholders(withheld: Mapping[str, str]) -> list[str]:
             f"{name}={numbers.get(name, 'VALUE')}" for name in list_withheld_options(withheld)
         )
     }
-    return [
-        f"--{list_options()[key].name} {shown.get(key) or list_options()[key].metavar}".strip()
-        for key in withheld
-    ]
+    return [f"--option {shown[key]}" if shown.get(key) else list_options()[key].usage for key in withheld]
 
 
 # Checking
@@ -410,8 +407,9 @@ def check_world_settings(s: Settings) -> None:
         if o.key == "date":
             worlds = [name for name, world in WORLDS.items() if world.sets_date]
         if worlds and s.world not in worlds and s.get(o) != o.default:
+            name = f"--{o.name}" if o.has_flag else o.key
             raise UsageError(
-                f"--{o.name} has no effect in the world {s.world}: add --world {' or '.join(worlds)}, or leave --{o.name} out"
+                f"{name} has no effect in the world {s.world}: add --world {' or '.join(worlds)}, or leave {name} out"
             )
 
 
@@ -490,16 +488,14 @@ def own_settings(s: Settings) -> dict[str, str]:
 
 def own_flags(own: Mapping[str, str]) -> list[str]:
     """Returns the result of `own_settings` as command-line flags."""
-    return [word for key, text in own.items() for word in (f"--{list_options()[key].name}", text)]
+    return [word for key, text in own.items() for word in list_options()[key].spell(text)]
 
 
 def _flag(option: Option, value: Any) -> list[str]:
     if isinstance(value, bool):
-        return [f"--{option.name}" if value else f"--no-{option.name}"]
-    if option.form.is_repeated:
-        return [f"--{option.name}={each}" for each in value or ()]
-    text = option.text(value)
-    return [f"--{option.name}", text] if text else []
+        return option.spell(value)
+    texts = (value or ()) if option.form.is_repeated else [option.text(value)]
+    return [word for text in texts if text for word in option.spell(text)]
 
 
 def record_settings(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:

@@ -61,6 +61,8 @@ VARIABLE = "SUNDER_PLUGINS"
 NAME = re.compile(r"[a-z][a-z0-9]*([_-][a-z0-9]+)*")
 
 OF_COMMANDS = (
+    "set",
+    "assignments",
     "plugin",
     "client",
     "config",

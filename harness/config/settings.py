@@ -1,5 +1,6 @@
 """Defines the settings that every run has. They are a test as plain data, which files and flags can describe."""
 
+from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -23,6 +24,9 @@ SIZES: dict[str, tuple[float, ...]] = {
     "rate": (100.0, 100.0, 300.0),
 }
 """The settings of every run that the seed can vary, with their values. A value that is listed twice is twice as likely."""
+
+Rare = partial(Help, has_flag=False)
+"""Describes a setting that few users need."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,7 +64,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         str | None, Help("ssh: YAML file that lists your hosts (see `sunder docs ssh`)", "FILE")
     ] = None
     nodes: Annotated[int, Help("number of nodes", low=1, high=1_000)] = 5
-    spares: Annotated[int, Help("number of extra nodes that may join later", high=1_000)] = 0
+    spares: Annotated[int, Rare("number of extra nodes that may join later", high=1_000)] = 0
     time_seconds: Annotated[
         float,
         Help(
@@ -90,7 +94,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     reseed: Annotated[
         tuple[tuple[float, int], ...] | None,
-        Help("from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True),
+        Rare("from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True),
     ] = None
     """The seeds that replace `seed` during the run, each with the time in seconds from which it is used."""
     planted_bug: Annotated[
@@ -99,13 +103,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     creeping_rot: Annotated[
         bool,
-        Help(
+        Rare(
             "damage the disks of all nodes, one after another, then restart all nodes; needs --nemesis rot,kill"
         ),
     ] = False
     unrestricted: Annotated[
         bool,
-        Help(
+        Rare(
             "allow faults to destroy every copy of a write; lost writes are then counted, but do not affect the verdict"
         ),
     ] = False
@@ -120,14 +124,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         float | None,
         Help("fail if the replicas need longer than this to agree after a heal", low=0.001, high=86_400),
     ] = None
-    memory_max_mb: Annotated[int | None, Help("fail if a node uses more memory, such as 500MB", low=1)] = None
+    memory_max_mb: Annotated[int | None, Rare("fail if a node uses more memory, such as 500MB", low=1)] = None
     disk_max_mb: Annotated[
-        int | None, Help("fail if a node's data directory takes more space, such as 2GB", low=1)
+        int | None, Rare("fail if a node's data directory takes more space, such as 2GB", low=1)
     ] = None
-    files_max: Annotated[int | None, Help("fail if a node has more open files and sockets", low=1)] = None
+    files_max: Annotated[int | None, Rare("fail if a node has more open files and sockets", low=1)] = None
     latency_max_seconds: Annotated[
         float | None,
-        Help(
+        Rare(
             "fail if more than 1 % of a node's operations take longer, or get no answer",
             low=0.00001,
             high=240,
@@ -135,7 +139,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     runs: Annotated[str, Help("directory for run folders", "DIRECTORY")] = "runs"
     leave_running: Annotated[
-        bool, Help("docker: keep the nodes running (`sunder reap` removes them)", by_file=False)
+        bool, Rare("docker: keep the nodes running (`sunder reap` removes them)", by_file=False)
     ] = False
     compose: Annotated[
         str | None, Help("docker, lockstep: start the database from this compose file", "FILE")
@@ -144,14 +148,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         tuple[str, ...], Help("docker: test the database in these running containers", "NAME,...")
     ] = ()
     hold_seconds: Annotated[
-        float, Help("maximum time for which clients hold a lock, or keep a transaction open", high=3600)
+        float, Rare("maximum time for which clients hold a lock, or keep a transaction open", high=3600)
     ] = 0.0
     preload_mb: Annotated[
-        int, Help("amount of data to write to the database before the test, such as 2GB", high=1_000_000)
+        int, Rare("amount of data to write to the database before the test, such as 2GB", high=1_000_000)
     ] = 0
     large_values: Annotated[
         bool | None,
-        Help("write some values as long text, up to a size that the database accepts", by_file=True),
+        Rare("write some values as long text, up to a size that the database accepts", by_file=True),
     ] = None
 
     of_world: tuple[tuple[str, str | int | float | bool], ...] = ()
@@ -165,21 +169,21 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     rounds: Annotated[
         int,
-        Help(
+        Rare(
             "divide --time into this many rounds; 1: a classic Jepsen test; 0: a round for most bursts of faults",
             high=100_000,
         ),
     ] = 0
     vary: Annotated[
         tuple[str, ...] | None,
-        Help(
+        Rare(
             "settings that the seed chooses, such as nodes, concurrency, keys and options; or all",
             by_file=True,
         ),
     ] = None
     roles: Annotated[
         tuple[str, ...] | None,
-        Help(
+        Rare(
             "docker, lockstep: roles of the compose file's services: node (gets clients and faults), support (only faults) or other",
             "SERVICE=ROLE,...",
             by_file=True,
@@ -195,14 +199,14 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     weather: Annotated[
         bool | None,
-        Help(
+        Rare(
             "sim, lockstep: some messages are late and some syncs are slow, but far below the timeouts",
             by_file=True,
         ),
     ] = None
     failpoints: Annotated[
         tuple[Phrase, ...] | None,
-        Help(
+        Rare(
             "a failpoint that `--nemesis failpoint` prefers, such as 'wal.*'; may be repeated",
             name="failpoint",
             by_file=True,
@@ -213,19 +217,19 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     go_on_after: Annotated[
         tuple[Phrase, ...] | None,
-        Help("a fingerprint at which `--fail-fast` does not stop a short run; may be repeated", by_file=True),
+        Rare("a fingerprint at which `--fail-fast` does not stop a short run; may be repeated", by_file=True),
     ] = None
     alarm_lines: Annotated[
         tuple[Pattern, ...] | None,
-        Help("a log line that fails the test; may be repeated", name="alarm-line", by_file=True),
+        Rare("a log line that fails the test; may be repeated", name="alarm-line", by_file=True),
     ] = None
     known_lines: Annotated[
         tuple[Pattern, ...] | None,
-        Help("an alarm in a log that shall not count; may be repeated", name="known-line", by_file=True),
+        Rare("an alarm in a log that shall not count; may be repeated", name="known-line", by_file=True),
     ] = None
     known_errors: Annotated[
         tuple[Phrase, ...] | None,
-        Help(
+        Rare(
             "words of an error that clients may get without a fault; may be repeated",
             name="known-error",
             by_file=True,
@@ -233,16 +237,16 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     ] = None
     file_system: Annotated[
         FileSystemName,
-        Help("real nodes: what a power loss may destroy; linux: whatever ext4, XFS or btrfs can lose"),
+        Rare("real nodes: what a power loss may destroy; linux: whatever ext4, XFS or btrfs can lose"),
     ] = DEFAULT_FILE_SYSTEM
     synced_start: Annotated[
         bool | None,
-        Help("real nodes: sync the disks once after the cluster has formed, as most runs do"),
+        Rare("real nodes: sync the disks once after the cluster has formed, as most runs do"),
     ] = None
-    crashed_start: Annotated[bool | None, Help("lockstep: crash a node in its very first start")] = None
+    crashed_start: Annotated[bool | None, Rare("lockstep: crash a node in its very first start")] = None
     replace_broken_nodes: Annotated[
         bool | None,
-        Help("real nodes: replace a node that does not start after a round, and go on", by_file=True),
+        Rare("real nodes: replace a node that does not start after a round, and go on", by_file=True),
     ] = None
 
     withheld: tuple[tuple[str, str], ...] = ()

@@ -89,7 +89,7 @@ class EtcdTiming(sunder.Timing):
 
 class EtcdChecks(sunder.Checks):
     def guarantees_by_checker(self, workload):
-        # Any outage lets leases expire, so etcd guarantees only the fencing tokens. `--hold` asks for the stricter test.
+        # Any outage lets leases expire, so etcd guarantees only the fencing tokens. The setting `hold` asks for the stricter test.
         found = super().guarantees_by_checker(workload)
         return (
             found | {"lock": {"lease": True}}

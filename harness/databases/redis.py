@@ -72,7 +72,7 @@ class Client(RedisApi):
         self.db.bgsave()
 
     def digest(self):
-        # `DEBUG DIGEST` is turned off by default. The limit keeps this quick after a large `--preload`.
+        # `DEBUG DIGEST` is turned off by default. The limit keeps this quick after a large preload.
         keys = sorted(self.db.keys())
         some = keys[:1000]
         return f"hash {zlib.crc32(repr([some, some and self.db.mget(some)]).encode()):08x} ({len(keys)} keys)"

@@ -203,7 +203,7 @@ class Txdb(Database, Simulated):
         if self.settings.clock_uncertainty_seconds and self.settings.isolation != "strict-serializable":
             yield "clock_uncertainty needs the isolation level strict-serializable: leave out one of the two options"
         if self.test.hold_seconds and "lock" not in self.test.workload.name.split(","):
-            yield f"--hold has no effect in the workload {self.test.workload.name}: leave it out, or use --workload lock"
+            yield f"the setting hold has no effect in the workload {self.test.workload.name}: leave it out, or use --workload lock"
 
     @cached_property
     def processes(self) -> dict[str, TxdbNode]:

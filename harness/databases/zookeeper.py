@@ -21,7 +21,7 @@ from kazoo.exceptions import (
 import sunder
 
 DIGESTED_MAX = 1000
-"""The digest covers this many keys, so that it is quick even after a large `--preload`."""
+"""The digest covers this many keys, so that it is quick even after a large preload."""
 
 SYNC_TICKS = 5
 """After this many ticks of silence, a leader and its follower give up on each other."""

@@ -32,7 +32,7 @@ def describe_file_system(history: History, verdict: Valid) -> str:
     if verdict is Valid.INVALID:
         parts += _explain(name, ", ".join(str(seen_after(op).get(BEYOND_EXT4, "")) for op in losses))
         if not is_synced:
-            parts.append("--synced-start spares the files of the first start")
+            parts.append("--set synced_start=true spares the files of the first start")
     return "; ".join(parts)
 
 
@@ -40,12 +40,12 @@ def _explain(name: str, kinds: str) -> list[str]:
     if name == "posix" and OLDER_NAMES in kinds:
         return [
             "unsynced names were lost, as POSIX allows",
-            "--file-system linux loses only what ext4, XFS or btrfs can",
+            "--set file_system=linux loses only what ext4, XFS or btrfs can",
         ]
     texts = {
         RENAMED_CONTENT: "a renamed file lost its unsynced content, as it can on XFS and btrfs",
         OLDER_NAMES: "names were lost because their folder was not synced, as they can be on btrfs",
     }
     if found := [text for kind, text in texts.items() if kind in kinds]:
-        return [*found, "--file-system ext4 is kinder"]
-    return ["even the kindest choice, --file-system ext4, can lose what these power losses lost"]
+        return [*found, "--set file_system=ext4 is kinder"]
+    return ["even the kindest choice, --set file_system=ext4, can lose what these power losses lost"]

@@ -34,11 +34,11 @@ def test_a_correct_database_has_every_failed_operation_explained_and_every_proof
 
 @pytest.mark.nightly
 def test_a_known_error_needs_no_fault_but_still_counts_against_the_latency(tmp_path: Path) -> None:
-    options = "--option defect=hangs-sometimes --time 20s --nemesis none --latency-max 100ms"
-    result = simulate(tmp_path, f"{options} --known-error 'no answer in'")
+    options = "--option defect=hangs-sometimes --time 20s --nemesis none --set latency_max=100ms"
+    result = simulate(tmp_path, f"{options} --set known_errors='no answer in'")
     assert "explained (known: " in select_obligations(result, "met")["errors"]
     assert "failed after 1 s or more" in select_obligations(result, "broken")["limit:latency"]
-    refused = copy_case(tmp_path).sunder("run --known-error Error")
+    refused = copy_case(tmp_path).sunder("run --set known_errors=Error")
     assert refused.returncode == exits.USAGE and "would excuse unrelated" in refused.stderr
 
 
@@ -58,7 +58,7 @@ def test_a_client_that_raises_at_a_missing_value_is_shown(tmp_path: Path) -> Non
     ("options", "message"),
     [
         pytest.param(
-            "slow-node --time 20s --nemesis none --latency-max 100ms",
+            "slow-node --time 20s --nemesis none --set latency_max=100ms",
             "invalid: resources: Limit exceeded: the slowest 1 % of the operations through n3",
             id="latency-limit-skips-slow-node",
         ),

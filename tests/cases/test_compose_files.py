@@ -289,7 +289,7 @@ def test_a_later_kill_does_not_hide_the_crash_of_a_daemon(tmp_path: Path, world:
 def test_a_supporting_node_that_never_listens_again_has_not_returned(tmp_path: Path) -> None:
     kill = "{at: 2s, fault: kill, nodes: coordinator, for: 1s}"
     result = copy_case(tmp_path, "coordinator-never-returns").judge(
-        f"{RUN} --client kv.py --roles db1=node,coordinator=support --time 6s --faults '[{kill}]'"
+        f"{RUN} --client kv.py --set roles=db1=node,coordinator=support --time 6s --faults '[{kill}]'"
     )
     assert result["verdict"] == "unknown"
     assert "listened on port 8000 before" in select_obligations(result, "open")["node:coordinator"]

@@ -30,14 +30,14 @@ def test_a_declared_line_fails_a_run_and_a_known_line_excuses_only_itself(tmp_pa
     with (tmp_path / "kv.py").open("a") as file:
         file.write('\n    known_lines = ("of the cache",)\n')
     ended = case.sunder(
-        f"{RUN} --world lockstep --alarm-line 'bad sum, .* page' --alarm-line corrupt --verbose",
+        f"{RUN} --world lockstep --set alarm_lines='bad sum, .* page' --set alarm_lines=corrupt --verbose",
         LINE="bad sum, in a page of the cache\nbad sum, in page 7\nno method\n\tfrom a.rb:7\n\tfrom b.rb:9",
     )
     printed = " ".join(ended.stdout.split())
     assert ended.returncode == 1, ended.stderr
     assert "Declared alarm: db1 logged" in printed and "s: bad sum, in page 7" in printed
     assert "a known line of db1: bad sum, in a page of the cache" in printed
-    assert "'--alarm-line=bad sum, .* page' --alarm-line=corrupt" in printed
+    assert "--set 'alarm_lines=bad sum, .* page' --set alarm_lines=corrupt" in printed
     report = tmp_path / printed.partition(" report ")[2].split()[0]
     for text in (printed, report.read_text()):
         assert "no method | from a.rb:7 | from b.rb:9" in text

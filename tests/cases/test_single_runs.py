@@ -78,13 +78,15 @@ def test_every_kind_of_operation_must_succeed_after_the_last_heal(
 
 @pytest.mark.slow
 def test_requests_without_an_answer_break_the_limit_for_latency(tmp_path: Path) -> None:
-    result = simulate(tmp_path, "--option defect=hangs-sometimes --time 10s --latency-max 100ms")
+    result = simulate(tmp_path, "--option defect=hangs-sometimes --time 10s --set latency_max=100ms")
     assert [*select_obligations(result, "broken")] == ["limit:latency"], result["message"]
 
 
 @pytest.mark.nightly
 def test_a_client_that_gives_up_before_the_limit_for_latency_proves_nothing(tmp_path: Path) -> None:
-    options = "--option defect=hangs-sometimes --time 20s --latency-max 2s --known-error 'no answer in'"
+    options = (
+        "--option defect=hangs-sometimes --time 20s --set latency_max=2s --set known_errors='no answer in'"
+    )
     assert "let the client wait longer than 2 s" in simulate(tmp_path, options)["message"]
 
 

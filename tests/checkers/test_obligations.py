@@ -144,7 +144,7 @@ def test_the_obligations_are_in_the_history_before_its_first_event() -> None:
 )
 def test_check_gives_a_saved_run_the_verdict_of_the_run(tmp_path: Path, options: str, verdict: str) -> None:
     too_short = (
-        f"run --seed 1 --time 1s --nodes 3 --rounds 1 --nemesis kill --json --runs {tmp_path} {options}"
+        f"run --seed 1 --time 1s --nodes 3 --set rounds=1 --nemesis kill --json --runs {tmp_path} {options}"
     )
     ran = json.loads(command(too_short.split())[1])
     checked = json.loads(command(["check", "--json", ran["path"]])[1])
@@ -153,7 +153,7 @@ def test_check_gives_a_saved_run_the_verdict_of_the_run(tmp_path: Path, options:
 
 
 def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: Path) -> None:
-    options = "--seed 1 --time 1s --nodes 3 --rounds 1 --nemesis kill,pause --waive fault:kill,heal --rate 50000 --concurrency 1"
+    options = "--seed 1 --time 1s --nodes 3 --set rounds=1 --nemesis kill,pause --waive fault:kill,heal --rate 50000 --concurrency 1"
     _, printed, _ = command(["run", "--verbose", "--runs", str(tmp_path), *options.split()])
     report = (tmp_path / "latest" / "report.html").read_text()
     for text in (printed, report):

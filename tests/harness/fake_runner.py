@@ -26,7 +26,7 @@ from sunder.workloads import WORKLOADS
 INVALID, UNKNOWN, BROKEN, INTERRUPTED = 7, 8, 9, 15
 
 ADDRESSES = {"n1": "http://172.30.0.2:8000"}
-"""The addresses of the nodes that `--leave-running` keeps."""
+"""The addresses of the nodes that `--set leave_running=true` keeps."""
 
 
 def run(

@@ -63,7 +63,6 @@ def test_every_documented_option_exists() -> None:
         "--retry",
         "--retry-connrefused",
         "--replicaof",
-        "--rounds",
         "--seconds",
         "--base",
         "--body",

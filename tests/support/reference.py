@@ -15,6 +15,7 @@ from markdown_table import table
 
 from sunder.checkers.health.excuses import TABLE
 from sunder.harness.cli.main import commands
+from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
@@ -46,6 +47,10 @@ def options(command: click.Command) -> str:
             names = ", ".join(f"`{name}`" for name in (*parameter.opts, *parameter.secondary_opts))
             metavar = "" if parameter.is_flag else f" {parameter.make_metavar(context)}"
             rows.append((f"{names}{metavar}", parameter.help or ""))
+    if isinstance(command, WithSettings):
+        rows += [
+            (f"`--set {assignment}`", meaning) for assignment, meaning in command.describe_rare_settings()
+        ]
     return table(("option", "meaning"), rows) if rows else "It has no options."
 
 

@@ -39,7 +39,9 @@ KEPT_MAX = 10
 @count_option("--seeds", "how many seeds to try", default=1)
 @option("--keep-going", "try all seeds, and print how many fail")
 @option("--timeout", "a command hangs if it runs longer in simulated time", "DURATION", default=TIMEOUT)
-@option("--out", "keep the files of failing seeds here  [default: a new temporary folder]", "DIRECTORY")
+@option(
+    "--output out", "keep the files of failing seeds here  [default: a new temporary folder]", "DIRECTORY"
+)
 @option("--date", "the clock begins at this time in UTC  [default: the coming midnight]", "DATE")
 @with_workers
 @option("--debug", "open the command in gdb or dlv, before its first instruction")

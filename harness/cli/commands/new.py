@@ -29,7 +29,7 @@ class _Template(Template):
 @click.command()
 @click.argument("kind", metavar="workload|checker")
 @click.argument("name", metavar="NAME")
-@option("--into", "directory for the files", "DIRECTORY", default=".")
+@option("--output into", "directory for the files", "DIRECTORY", default=".")
 def new(kind: str, name: str, into: Path) -> int:
     """Create a workload or a checker of your own.
 
@@ -52,7 +52,7 @@ def new(kind: str, name: str, into: Path) -> int:
     paths = {into / f"{module}.py": f"{kind}.py.txt", into / f"test_{module}.py": f"test_{kind}.py.txt"}
     for path in paths:
         if path.exists():
-            raise UsageError(f"{path} exists: choose another name, or another directory with --into")
+            raise UsageError(f"{path} exists: choose another name, or another directory with --output")
     templates = files("sunder.harness.cli") / "templates"
     try:
         into.mkdir(parents=True, exist_ok=True)
@@ -61,7 +61,7 @@ def new(kind: str, name: str, into: Path) -> int:
                 file.write(_Template((templates / template).read_text("utf-8")).substitute(words))
     except OSError as problem:
         raise UsageError(
-            f"cannot write to {into}: {problem.strerror or problem}: choose another directory with --into"
+            f"cannot write to {into}: {problem.strerror or problem}: choose another directory with --output"
         ) from None
     source, test = paths
     for path in paths:

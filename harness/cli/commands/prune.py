@@ -62,9 +62,9 @@ def reap(run: str | None, dry_run: bool, hosts: Path | None) -> int:
     """Clean up after runs that were killed.
 
     Removes containers, networks, processes and temporary directories of runs that no longer exist, and nodes that
-    --leave-running kept. With --hosts it cleans those hosts, and also removes packages kept for the next run.
+    --set leave_running=true kept. With --hosts it cleans those hosts, and also removes packages kept for the next run.
     With RUN, it removes only the containers, networks and volumes of that run. RUN is the folder of a run with
-    --leave-running, or the id in the names of its containers.
+    --set leave_running=true, or the id in the names of its containers.
 
     \b
         sunder reap --dry-run

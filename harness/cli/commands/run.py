@@ -49,13 +49,13 @@ from sunder.nemeses.schedule import TimedFault
 FAULTS_MAX = 4
 
 GROUPS = {
-    "What to test": "system options client plugin_names workload checkers waive fail_fast go_on_after vary preset planted_bug",
-    "Faults": "nemesis rounds nemesis_interval faults dense weather failpoints file_system synced_start "
-    "crashed_start replace_broken_nodes creeping_rot unrestricted",
-    "Limits": "outage_max convergence_max memory_max disk_max files_max latency_max alarm_lines known_lines known_errors",
-    "Clients": "time recovery_time rate concurrency keys hold preload large_values",
-    "Where it runs": "world nodes spares hosts compose roles containers leave_running",
-    "Results": "seed date reseed runs verbose as_json dry_run config names helps",
+    "What to test": "system options client plugin_names workload checkers waive fail_fast preset planted_bug",
+    "Faults": "nemesis nemesis_interval faults dense",
+    "Limits": "outage_max convergence_max",
+    "Clients": "time recovery_time rate concurrency keys",
+    "Where it runs": "world nodes hosts compose containers",
+    "Results": "seed date runs verbose as_json dry_run names helps",
+    "Further settings": "config assignments",
 }
 """The order of the options in `sunder run --help-all`. Those that worlds declare follow."""
 
@@ -65,7 +65,7 @@ class Run(WithSettings):
 
     def group_options(self) -> dict[str, list[str]]:
         own = {
-            f"--world {name}": [o.key for o in list_own_options(world).values()]
+            f"--world {name}": [o.key for o in list_own_options(world).values() if o.has_flag]
             for name, world in WORLDS.items()
         }
         return {title: names.split() for title, names in GROUPS.items()} | {

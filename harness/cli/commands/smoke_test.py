@@ -85,7 +85,7 @@ def try_(file: str | None, **flags: Any) -> int:
         else []
     )
     own = configuration.own_flags(configuration.own_settings(settings))
-    own += ["--roles", ",".join(settings.roles)] if settings.roles else []
+    own += ["--set", f"roles={','.join(settings.roles)}"] if settings.roles else []
     own += ["--world", flags["world"]] if flags.get("world") else []
     command = shlex.join(
         ["sunder", "run", *(plugins.words() if name in DEFAULTS else ["--client", str(file)]), *own, *size]

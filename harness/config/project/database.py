@@ -80,7 +80,7 @@ def read_defaults(project: ProjectFile) -> dict[str, Any]:
             if key in ("nodes", "compose"):
                 raise UsageError(f"{key} cannot be a default: move it to the top level of the file")
             if not (each := configuration.list_options()[key]).by_file or key in NO_DEFAULTS:
-                raise UsageError(f"{key} cannot be a default: add --{each.name} to your command instead")
+                raise UsageError(f"{key} cannot be a default: add {each.usage} to your command instead")
     return found | ({"nodes": sizes[0]} if (sizes := _list_sizes(project.content)) else {})
 
 

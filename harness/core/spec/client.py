@@ -120,7 +120,7 @@ class Client:
     """The number of this client, which no other client has. It stays the same when the client connects again, so you can
     build names from it, such as a client id for MQTT. After a timeout, the old connection may stay open for a while."""
     hold_seconds: float = 0
-    """How long the current operation should keep its transaction open. If a run has `--hold`, sunder chooses this time
+    """How long the current operation should keep its transaction open. If a run has the setting `hold`, sunder chooses this time
     at random."""
     load: Any = None
     """The order and the shares of the operations. By default, the workload chooses them.

@@ -71,7 +71,7 @@ def _list_checkers(test: Test) -> list[str]:
 def find_problems(test: Test) -> Iterator[str]:
     """Yields the reasons why a test cannot be judged as the user wants, or does not fit into the memory."""
     if test.go_on_after and (is_long(test) or not test.fail_fast) and test.schedule is None:
-        yield "--go-on-after needs a short run with --fail-fast: leave it out"
+        yield "the setting go_on_after needs a short run with --fail-fast: leave it out"
     if test.schedule is not None or has_judge(test):
         return
     if test.fail_fast:

@@ -126,7 +126,7 @@ class Budget:
         if self._limit is not None and len(spent) > max(self._limit, len(self.spent)):
             return (
                 f"too many nodes could lose acknowledged writes before all replicas agree again ({', '.join(sorted(spent))}; "
-                f"the limit is {self._limit}): put `quiesce` before this fault, or add --unrestricted"
+                f"the limit is {self._limit}): put `quiesce` before this fault, or add --set unrestricted=true"
             )
         self.spent = spent
         if isinstance(fault, Rot):

@@ -41,7 +41,7 @@ def find_problems(test: Test) -> Iterator[str]:
     yield from _of_faults(test)
     yield from _of_limits(test)
     if test.rounds > 1 and not test.can_have_rounds:
-        yield "this run is one round: leave out --rounds; a written schedule can end a round with the step `settle`"
+        yield "this run is one round: leave out the setting rounds; a written schedule can end a round with the step `settle`"
     yield from live_judging.find_problems(test)
 
 
@@ -57,9 +57,9 @@ def _of_workload(test: Test) -> Iterator[str]:
     if not is_listed and (isinstance(workload, PassThrough) or not keeps_siblings):
         yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(declaration.list_workloads(database))}"
     if test.hold_seconds and not isinstance(workload, PassThrough):
-        yield f"--hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
+        yield f"the setting hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
     if test.large_values and Tolerance.of(database).value_bytes_max == 0:
-        yield f"{database.name} declares `value_bytes_max: 0`: leave out --large-values"
+        yield f"{database.name} declares `value_bytes_max: 0`: leave out the setting large_values"
     is_own = test.world.is_disposable and not test.world.finds_running_nodes(database)
     if test.lacks_value_limit and (test.world.simulated or not (is_own and Deployment.of(database).isolated)):
         yield (
@@ -69,7 +69,7 @@ def _of_workload(test: Test) -> Iterator[str]:
     if test.large_values and not any(
         large_values.suits(each, database.client) for each in parts_of(workload)
     ):
-        yield f"--large-values has no effect in the workload {workload.name}: leave it out, or use --workload register"
+        yield f"the setting large_values has no effect in the workload {workload.name}: leave it out, or use --workload register"
 
 
 def find_mistakes(test: Test) -> Iterator[str]:
@@ -159,11 +159,11 @@ def _of_faults(test: Test) -> Iterator[str]:  # noqa: PLR0912  a flat list of in
     if "membership" in families and not (
         declaration.can_rejoin(database) or world.spares or world.nodes > MEMBERS_MIN
     ):
-        yield f"membership needs a node that can join or leave: add --spares 1, or use more than {MEMBERS_MIN} nodes"
+        yield f"membership needs a node that can join or leave: add --set spares=1, or use more than {MEMBERS_MIN} nodes"
     if test.script is not None and test.creeping_rot:
         yield "the schedule in `faults` sets the time of every fault: leave creeping-rot out"
     if test.dense and (test.rounds or not test.can_have_rounds):
-        yield "--dense plans its own rounds: leave it out, or choose random faults with --rounds 0"
+        yield "--dense plans its own rounds: leave it out, or choose random faults with --set rounds=0"
     if test.dense and (test.outage_max_seconds or is_long(test)):
         yield "--dense sends few requests between its faults: add --no-dense to soaks, and to runs with --outage-max"
     if test.file_system not in RULES:
@@ -179,9 +179,9 @@ def _of_limits(test: Test) -> Iterator[str]:
     for name in test.limits.by_resource():
         if name not in (*test.world.measures, "latency"):
             what = f"the {RESOURCES[name].title} of a node {test.world.where}"
-            yield f"{what} cannot be measured: leave out --{name}-max, or use --world docker"
+            yield f"{what} cannot be measured: leave out the setting {name}_max, or use --world docker"
     if test.preload_mb and not all(hasattr(database.client, f) for f in REGISTER.methods):
-        yield "--preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
+        yield "the setting preload needs the methods `write(key, value)` and `read(key)`, which must handle text: add them to the client"
     if test.convergence_max_seconds and "convergence" not in Checks.of(database).guarantees_by_checker(
         test.workload
     ):

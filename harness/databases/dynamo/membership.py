@@ -34,7 +34,9 @@ class RingOperator:
         Raises Unsupported if a node is unknown.
         """
         if isinstance(fault, Join | Replace) and fault.node not in self._world.nodes:
-            raise Unsupported(f"there is no node {fault.node!r}: start more spare nodes with --spares")
+            raise Unsupported(
+                f"there is no node {fault.node!r}: start more spare nodes with --set spares=COUNT"
+            )
         match fault:
             case Join(node):
                 return await self._change("join", {"name": node, "address": ""}, leave_out=node)

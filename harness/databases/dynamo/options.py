@@ -82,7 +82,7 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
         if {"rollback", "rot"} & set(test.families) and self.reap_after_seconds < test.time_seconds:
             yield (
                 "rollback and rot can bring back a deleted value, which looks like a new one if its tombstone was "
-                "already removed: set `reap_after` above --time, or add --unrestricted to count lost writes without "
+                "already removed: set `reap_after` above --time, or add --set unrestricted=true to count lost writes without "
                 "failing the run"
             )
         destructive = [family for family in test.families if family in DESTRUCTIVE]
@@ -90,5 +90,5 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
             more = "choose a workload other than sessions" if test.workload.name == "sessions" else "raise w"
             yield (
                 f"{', '.join(destructive)} may destroy the only copy of a write that one node acknowledged: {more},"
-                " or add --unrestricted to count lost writes without failing the run"
+                " or add --set unrestricted=true to count lost writes without failing the run"
             )

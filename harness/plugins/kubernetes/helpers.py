@@ -275,7 +275,7 @@ class Helpers:
                 self._delete_jobs(f"{RUN_LABEL}={self._run},{MACHINE_LABEL}={machine}")
         raise KubernetesProblem(
             f"The machine {machine} has no image for the pod that injects faults ({'; '.join(problems)}): build one with `sunder "
-            "image`, push it to a registry that the cluster can reach, and name it with --helper-image."
+            "image`, push it to a registry that the cluster can reach, and name it with --set helper_image=IMAGE."
         )
 
     def _launch(self, machine: str, job: dict[str, Any]) -> str:

@@ -165,7 +165,7 @@ class Pods(Provider):
         ]
         if not found:
             raise KubernetesProblem(
-                f"--operator {self._operator} has no pods: give the namespace and the name of a Deployment, such as "
+                f"--set operator={self._operator} has no pods: give the namespace and the name of a Deployment, such as "
                 f"cnpg-system/cnpg-controller-manager. `kubectl --context {cluster.context} get deployments -A` lists them."
             )
         return found

@@ -40,14 +40,20 @@ class Kubernetes(RealWorld):
     )
     context: str = option("the cluster, as `kubectl --context` names it", "")
     namespace: str = option("namespace of the pods, if the context does not set it", "")
-    service: str = option("clients connect to this Service, from the machines of the pods", "")
+    service: str = option(
+        "clients connect to this Service, from the machines of the pods", "", has_flag=False
+    )
     operator: str = option(
         "the report also shows the log of this Deployment, such as the database's operator",
         "",
         metavar="NAMESPACE/NAME",
+        has_flag=False,
     )
     helper_image: str = option(
-        "image of the pods that inject faults (see `sunder docs kubernetes`)", "", metavar="IMAGE"
+        "image of the pods that inject faults (see `sunder docs kubernetes`)",
+        "",
+        metavar="IMAGE",
+        has_flag=False,
     )
 
     def name_nodes(self, database: Database) -> tuple[str, ...]:

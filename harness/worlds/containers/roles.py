@@ -93,7 +93,7 @@ def choose_roles(project: Project, port: int, named: Sequence[str] = ()) -> dict
 
 def _ask(question: str, example: Sequence[str], role: str) -> UsageError:
     return UsageError(
-        f"sunder cannot tell {question}: name the roles, for example with --roles {','.join(f'{n}={role}' for n in example)} "
+        f"sunder cannot tell {question}: name the roles, for example with --set roles={','.join(f'{n}={role}' for n in example)} "
         f"({'; '.join(f'{name}: {gets}' for name, gets in ROLES.items())})"
     )
 
@@ -167,12 +167,12 @@ def find_network(project: Project, roles: Mapping[str, str]) -> str:
         if mode := hit[name].get("network_mode"):
             raise UsageError(
                 f"{name} has `network_mode: {mode}`, but faults need a network that only this service uses: remove this "
-                f"line, or add --roles {name}={OTHER}"
+                f"line, or add --set roles={name}={OTHER}"
             )
         if not (shared := [each for each in shared if each in hit[name]["networks"]]):
             raise UsageError(
                 f"{name} shares no network with all other nodes, so sunder cannot test their links: connect them to one "
-                f"network, or add --roles {name}={OTHER}"
+                f"network, or add --set roles={name}={OTHER}"
             )
     return shared[0]
 

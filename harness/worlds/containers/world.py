@@ -84,7 +84,7 @@ class ContainerWorld(RealWorld):
             return ""
         from sunder.harness.worlds.containers.roles import describe_roles
 
-        return f"Roles of the services, which --roles changes: {describe_roles(chosen)}."
+        return f"Roles of the services, which the setting roles changes: {describe_roles(chosen)}."
 
     def uses_images(self, database: Database) -> bool:
         return bool(database.image) or not self.starts_programs(database)
@@ -110,7 +110,7 @@ class ContainerWorld(RealWorld):
 
     def missing(self, database: Database) -> Iterator[str]:
         if self.roles and self.find_compose_file(database) is None:
-            yield "--roles names the services of a compose file: add --compose FILE, or leave --roles out"
+            yield "the setting roles names the services of a compose file: add --compose FILE, or leave it out"
         if not (has_program(database) or self.uses_images(database)):
             remedy = "add --compose FILE or --containers NAMES, or `image` to its class, or `compose` or `command` to sunder.yaml"
             yield f"{database.name} does not say where its nodes come from: {remedy}"

@@ -50,16 +50,20 @@ class Lockstep(ContainerWorld):
         "stop a thread between two instructions after one of N system calls; by default, the seed decides",
         0,
         metavar="N",
+        has_flag=False,
     )
     sabotage: str = option(
-        "break the syncs of the nodes on purpose, as a campaign's self-test does", "", *SABOTAGES
+        "break the syncs of the nodes on purpose, as a campaign's self-test does",
+        "",
+        *SABOTAGES,
+        has_flag=False,
     )
 
     def problems(self, test: Test) -> Iterator[str]:
         if test.limits.by_resource():
             yield "computing takes no time in lockstep, so limits on latency and resources say nothing there: use --world docker"
         if self.preempt < 0:
-            yield f"--preempt cannot be {self.preempt}: choose 1 or more"
+            yield f"preempt cannot be {self.preempt}: choose 1 or more"
         yield from super().problems(test)
 
     def upgrade_problem(self, database: Database, version: str) -> str:

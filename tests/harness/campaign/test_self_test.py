@@ -217,7 +217,7 @@ def test_a_begun_job_is_judged_by_its_folder_and_an_earlier_failure_is_no_catch(
     tmp_path: Path, defects: str, is_catch: bool
 ) -> None:
     project = Project(tmp_path, "tiny_c", defects, POWER_LOSS)
-    words = "--keys", "30", "--rate", "100", "--seed", "1", "--fail-fast", "--sabotage", GROSS
+    words = "--keys", "30", "--rate", "100", "--seed", "1", "--fail-fast", "--set", f"sabotage={GROSS}"
     project.sunder("run", "--faults", POWER_LOSS["defaults"]["faults"], *words, code=1)
     run = (project.folder / "runs/latest").resolve()
     (run / "results.json").unlink()

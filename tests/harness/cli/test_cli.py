@@ -22,6 +22,7 @@ from commands import ROOT, printed, refused
 
 from sunder.__main__ import interrupt_again
 from sunder.harness.cli.main import call, commands
+from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.judging import run_files
 from sunder.history.journal import read_text
@@ -89,7 +90,7 @@ def test_an_interrupted_run_without_a_verdict_cannot_be_replayed() -> None:
 
 def test_the_addresses_of_nodes_left_running_are_printed() -> None:
     assert "running" not in printed(["run", "--seed", "1"]).out
-    told = printed(["run", "--seed", "1", "--world", "docker", "--leave-running"]).out.splitlines()
+    told = printed(["run", "--seed", "1", "--world", "docker", "--set=leave_running=true"]).out.splitlines()
     assert "running  n1  http://172.30.0.2:8000" in told
     assert "remove   sunder reap" in told
 
@@ -345,3 +346,42 @@ def test_help_shows_a_few_options_and_one_more_shows_all(name: str) -> None:
     assert len(brief) <= 11 and brief[-1] == "--help-all"
     options = commands()[name].get_params(click.Context(commands()[name]))
     assert {*whole} == {each.opts[-1] for each in options if isinstance(each, click.Option)}
+
+
+def test_there_are_at_most_a_hundred_options() -> None:
+    """If this fails, give a setting `has_flag=False`."""
+    parameters = (
+        each for command in commands().values() for each in command.get_params(click.Context(command))
+    )
+    assert len({max(each.opts, key=len) for each in parameters if isinstance(each, click.Option)}) <= 100
+
+
+def test_a_setting_without_a_flag_is_given_with_set_or_in_a_file() -> None:
+    Path("settings.yaml").write_text("{rounds: 2, known_errors: ['no lease, retry', shard moved], nodes: 4}")
+    assignments = ["rounds=2", "known-errors=no lease, retry", "known_errors=shard moved", "nodes=4"]
+    for words in (["--config", "settings.yaml"], [f"--set={each}" for each in assignments]):
+        printed(["run", "--seed", "1", *words])
+        saved = read_yaml(LATEST / run_files.SETTINGS)
+        assert (saved["rounds"], saved["known_errors"], saved["nodes"]) == (
+            2,
+            ["no lease, retry", "shard moved"],
+            4,
+        )
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("run --memory-max 2GB", "write `--set memory_max=SIZE`"),
+        ("run --alarm-line=panic", "write `--set alarm_lines=REGEX`"),
+        ("run --no-synced-start", "write `--set synced_start=false`"),
+        ("replay runs/latest --helper-image x", "write `--set helper_image=IMAGE`"),
+        ("exec --out kept true", "write `--output DIRECTORY`"),
+        ("run --set hol=1s", "did you mean 'hold'?"),
+        ("run --set hold", "write `--set hold=DURATION`"),
+        ("run --nodes 3 --set nodes=5", "leave one of them out"),
+        ("replay runs/latest --set hold=1s", "cannot change the setting hold"),
+    ],
+)
+def test_a_flag_that_has_gone_names_its_replacement(words: str, advice: str) -> None:
+    assert advice in refused(words.split())

@@ -26,7 +26,7 @@ def build(folder: Path, source: str, *flags: str) -> str:
 
 @pytest.mark.slow
 def test_a_race_is_found_and_the_printed_command_repeats_it(tmp_path: Path) -> None:
-    found = python(*EXEC, "--seeds", "100", "--out", "kept", "--", "sh", "-c", RACE, at=tmp_path)
+    found = python(*EXEC, "--seeds", "100", "--output", "kept", "--", "sh", "-c", RACE, at=tmp_path)
     assert found.returncode == exits.INVALID and found.stdout.split()[1:] == ["b", "a"], found.stderr
     repeat = found.stderr.splitlines()[-1].removeprefix("repeat")
     shutil.rmtree(tmp_path / "kept")
@@ -63,7 +63,7 @@ def test_a_command_that_polls_for_ever_ends_at_the_limit(tmp_path: Path) -> None
 
 @pytest.mark.slow
 def test_the_rate_counts_all_seeds_and_each_failure_keeps_its_files(tmp_path: Path) -> None:
-    done = python(*EXEC, "--seeds", "4", "--keep-going", "--out", "kept", "sh", "-c", RACE, at=tmp_path)
+    done = python(*EXEC, "--seeds", "4", "--keep-going", "--output", "kept", "sh", "-c", RACE, at=tmp_path)
     kept = sorted((tmp_path / "kept").iterdir())
     assert done.returncode == exits.INVALID and 0 < len(kept) < 4
     assert (

@@ -33,7 +33,7 @@ def sunder(*words: str, into: Path, **variables: str) -> subprocess.CompletedPro
 def written(kind: str, into: Path) -> Path:
     if kind == "system":
         return Path(shutil.copy(Path(__file__).with_name("own_system.py.txt"), into / "own_system.py"))
-    assert call(["new", kind, f"own-{kind}", "--into", str(into)]) == 0
+    assert call(["new", kind, f"own-{kind}", "--output", str(into)]) == 0
     return into / f"own_{kind}.py"
 
 
@@ -101,7 +101,7 @@ def test_a_plugin_checker_judges_runs_and_saved_histories(workdir: Path) -> None
     ],
 )
 def test_an_invalid_plugin_name_is_refused_with_a_remedy(words: list[str], told: str, tmp_path: Path) -> None:
-    assert told in refused(["new", *words, "--into", str(tmp_path)])
+    assert told in refused(["new", *words, "--output", str(tmp_path)])
     assert list(tmp_path.iterdir()) == []
 
 
@@ -137,7 +137,7 @@ def test_a_system_does_not_hide_the_driver_of_the_same_name(tmp_path: Path) -> N
 
 def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
     (tmp_path / "test_votes.py").write_text("mine")
-    told = refused(["new", "workload", "votes", "--into", str(tmp_path)])
+    told = refused(["new", "workload", "votes", "--output", str(tmp_path)])
     assert "test_votes.py exists: choose another name" in told
     assert [path.name for path in tmp_path.iterdir()] == ["test_votes.py"]
     assert (tmp_path / "test_votes.py").read_text() == "mine"

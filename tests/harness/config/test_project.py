@@ -292,7 +292,8 @@ def test_campaigns_need_no_file_and_a_file_needs_no_system(file: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "words", ["run --rounds 1", "run --outage-max 5s", "run --no-dense --rate max --world docker", "campaign"]
+    "words",
+    ["run --set rounds=1", "run --outage-max 5s", "run --no-dense --rate max --world docker", "campaign"],
 )
 def test_dense_rounds_give_way_to_what_the_user_asks_for(file: Path, words: str) -> None:
     file.write_text(
@@ -317,7 +318,7 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
     file.write_text(PROJECT + EVERYTHING)
     commit()
     assert "repeat   sunder run --option size=small --seed 8 --date " in sunder(
-        "run --vary all --seed 8 --verbose", file.parent
+        "run --set vary=all --seed 8 --verbose", file.parent
     )
     run = file.parent / "runs/latest"
     assert "started 1 n1=8000 small 3.10 I am n1" in "".join(

@@ -18,11 +18,11 @@ from sunder.nemeses.fault import Quiesce, Rollback, Rot, Wipe
     [
         (
             {"nemesis": "wipe", "options": {"w": 1}},
-            "the only copy of a write that one node acknowledged: raise w, or add --unrestricted",
+            "the only copy of a write that one node acknowledged: raise w, or add --set unrestricted=true",
         ),
         (
             {"nemesis": "rot", "workload": "sessions"},
-            "one node acknowledged: choose a workload other than sessions, or add --unrestricted",
+            "one node acknowledged: choose a workload other than sessions, or add --set unrestricted=true",
         ),
         ({"nemesis": "rollback", "options": {"reap_after": "1s"}}, "if its tombstone was already removed"),
         ({"options": {"value_bytes": -1}}, "value_bytes cannot be -1: choose at least 0"),

@@ -1,4 +1,4 @@
-"""With `--large-values`, the database gets long text, and the history keeps only numbers."""
+"""With `--set large_values=true`, the database gets long text, and the history keeps only numbers."""
 
 from __future__ import annotations
 
@@ -132,7 +132,7 @@ def test_a_test_that_cannot_have_large_values_says_why() -> None:
 
     assert problems_of(Declared(), large_values=True) == []
     assert "declare it" in problems_of(Shared(), large_values=True)[0]
-    assert "leave out --large-values" in problems_of(Short(), large_values=True)[0]
+    assert "leave out the setting large_values" in problems_of(Short(), large_values=True)[0]
     assert "no effect in the workload set" in problems_of(Declared(), "set", large_values=True)[0]
     assert "choose from 512 to" in problems_of(Tiny())[0]
 

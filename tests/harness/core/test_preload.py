@@ -1,4 +1,4 @@
-"""`--preload` fills the database before the test."""
+"""The setting `preload` fills the database before the test."""
 
 from __future__ import annotations
 

@@ -329,9 +329,22 @@ def test_the_witness_of_a_slow_node_is_its_slowest_whole_success():
 
 @pytest.mark.nightly
 def test_limits_decide_a_simulated_run_and_its_saved_history(alone: Path):
-    words = ["run", "--time", "2s", "--seed", "3", "--nemesis", "none", "--disk-max", "1MB", "--latency-max"]
-    assert "all checks passed" in printed([*words, "1s", "--rate", "400"]).out
-    out = printed([*words, "1ms", "--rate", "400"], 1).out
+    words = [
+        "run",
+        "--time",
+        "2s",
+        "--seed",
+        "3",
+        "--nemesis",
+        "none",
+        "--rate",
+        "400",
+        "--set",
+        "disk_max=1MB",
+        "--set",
+    ]
+    assert "all checks passed" in printed([*words, "latency_max=1s"]).out
+    out = printed([*words, "latency_max=1ms"], 1).out
     assert "resources: Limit exceeded: the slowest 1 % of the operations through n" in " ".join(out.split())
     checked = sunder.check(alone / "runs/latest")
     limits = {each.name: each.status for each in checked.obligations if each.checker == "resources"}

@@ -18,7 +18,7 @@ from sunder.harness.reproduce.replaying import branch
 def test_a_run_continues_from_exactly_the_chosen_moment() -> None:
     settings = branch(resolve({"time": "3m", "reseed": "100.4996s:2,2m5s:4"}), 123.456789012, 3)
     written = flags(settings)
-    assert written[written.index("--reseed") + 1] == "100.4996s:2,123.456789012s:3"
+    assert "reseed=100.4996s:2,123.456789012s:3" in written
 
 
 @pytest.mark.parametrize("wrong", ["12s", "soon:1", "2s:1,1s:2", "1s:1,1s:2", "0s:1", "1s:1;2s:2", "3s:1"])

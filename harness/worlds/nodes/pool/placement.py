@@ -44,7 +44,7 @@ def find_obstacle(test: Test) -> str:
     obstacles = {
         "the run has faults on clients": "client" in test.families,
         "nodes get new addresses": "new-address" in test.needed_families,
-        "the run has --hold": test.hold_seconds > 0,
+        "the run has the setting hold": test.hold_seconds > 0,
         f"there are more than {WORKERS_MAX} clients": test.concurrency > WORKERS_MAX,
         "another process cannot import the client": not is_importable,
         f"the workload {test.workload.name} needs sunder's own process": any(

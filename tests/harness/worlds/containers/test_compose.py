@@ -129,9 +129,9 @@ def test_a_service_whose_end_another_one_awaits_gets_no_faults() -> None:
 @pytest.mark.parametrize(
     ("services", "question"),
     [
-        ("etcd1,etcd2,etcd3,pg1,pg2@all", "are the nodes that clients use: .* --roles pg1=node,pg2=node"),
+        ("etcd1,etcd2,etcd3,pg1,pg2@all", "are the nodes that clients use: .* --set roles=pg1=node,pg2=node"),
         ("pg1,pg2@db front@haproxy:5432", "are the nodes that clients use"),
-        ("pg1,pg2@db:5432 magic@db", "whether faults should hit magic: .* --roles magic=other"),
+        ("pg1,pg2@db:5432 magic@db", "whether faults should hit magic: .* --set roles=magic=other"),
     ],
 )
 def test_sunder_asks_if_the_roles_are_not_clear(services: str, question: str) -> None:

@@ -28,7 +28,7 @@ from sunder.nemeses.fault import FAMILIES
 
 pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.alone]
 
-RUN = [sys.executable, "-P", "-m", "sunder", "run", "--world", "docker", "--nodes", "3", "--spares", "1"]
+RUN = [sys.executable, "-P", "-m", "sunder", "run", "--world", "docker", "--nodes", "3", "--set", "spares=1"]
 # The built-in store's clients have no processes.
 FAULTS = [family for family in FAMILIES if family not in ("client", "new-address")]
 RUN += ["--nemesis", ",".join(FAULTS), "--nemesis-interval", "500ms", "--rate", "50"]

@@ -1,4 +1,4 @@
-"""`--replace-broken-nodes`: a run goes on after a node that does not start again."""
+"""`--set replace_broken_nodes=true`: a run goes on after a node that does not start again."""
 
 from pathlib import Path
 
@@ -11,7 +11,7 @@ from sunder.history.journal import read_journal
 
 RUN = (
     "run --client store.py --world lockstep --nodes 3 --concurrency 3 --keys 2 --rate 20 --seed 1 --time 3s "
-    "--recovery-time 2s --faults faults.yaml --replace-broken-nodes"
+    "--recovery-time 2s --faults faults.yaml --set replace_broken_nodes=true"
 )
 
 FAULTS = """

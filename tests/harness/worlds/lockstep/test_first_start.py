@@ -98,7 +98,7 @@ def test_a_node_that_opens_its_port_but_never_answers_is_a_failure(tmp_path: Pat
 @pytest.mark.nightly
 def test_a_client_that_cannot_read_new_keys_gets_a_run_without_the_crash(tmp_path: Path) -> None:
     words = prepare(tmp_path, "pass", start_seconds=99).replace(
-        "--faults faults.yaml", "--nemesis none --crashed-start"
+        "--faults faults.yaml", "--nemesis none --set crashed_start=true"
     )
     store = tmp_path / "tiny_store.py"
     refuses = "def read(self, key):\n            if key == 'ready': raise sunder.Definite('no such row')\n"
@@ -124,7 +124,9 @@ def test_a_power_loss_records_what_the_disk_has_lost(tmp_path: Path) -> None:
 
 @pytest.mark.nightly
 def test_a_run_says_if_a_wrapper_hides_the_first_start(tmp_path: Path) -> None:
-    words = prepare(tmp_path, "sys.exit(1)").replace("--faults faults.yaml", "--nemesis kill --crashed-start")
+    words = prepare(tmp_path, "sys.exit(1)").replace(
+        "--faults faults.yaml", "--nemesis kill --set crashed_start=true"
+    )
     store = tmp_path / "tiny_store.py"
     store.write_text(store.read_text().replace("; python3", "; timeout 1d python3"))
     done = python("-m", "sunder", *words.split(), at=tmp_path, COLUMNS="500")

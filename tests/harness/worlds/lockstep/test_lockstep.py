@@ -83,7 +83,7 @@ def failed(failure: tuple[Path, str], tmp_path: Path) -> Path:
 @pytest.mark.slow
 def test_a_seed_gives_the_same_run_with_all_kinds_of_faults_wherever_it_runs(place: Path) -> None:
     faults = "partition,kill,stop,new-address,pause,throttle,clock,network,power,slow-disk,client"
-    words, runs = f"{RUN} --time 4s --nemesis {faults} --preempt 200", list[dict[str, object]]()
+    words, runs = f"{RUN} --time 4s --nemesis {faults} --set preempt=200", list[dict[str, object]]()
     for padding in ("", "x" * 3000):
         sunder(words, place, PADDING=padding)
         runs.append(read_run(place))
@@ -390,7 +390,9 @@ int main() {
 @pytest.mark.parametrize(("calls", "printed"), [(10, "some are lost"), (10**9, "all are counted")])
 def test_preemption_finds_a_race_between_plain_instructions(place: Path, calls: int, printed: str) -> None:
     subprocess.run(["cc", "-O1", "-xc", "-", "-o", place / "race"], input=RACE, text=True, check=True)
-    sunder(f"{RUN} --nodes 1 --time 1s --nemesis none --preempt {calls} --option before={place}/race", place)
+    sunder(
+        f"{RUN} --nodes 1 --time 1s --nemesis none --set preempt={calls} --option before={place}/race", place
+    )
     assert printed in str(read_run(place)["n1.log"])
 
 
@@ -493,7 +495,9 @@ def test_a_lost_name_is_a_clue_and_only_the_details_mention_the_file_system(plac
     server = place / "tiny_store.py"
     server.write_text(server.read_text().replace("    os.fsync(os.open(data, os.O_RDONLY))\n", ""))
     (place / "faults.yaml").write_text(POWER_LOSS.replace("0.6s", "0.5s"))
-    printed = sunder(f"{RUN} --time 1s --faults faults.yaml --file-system posix --no-synced-start", place, 1)
+    printed = sunder(
+        f"{RUN} --time 1s --faults faults.yaml --set file_system=posix --set synced_start=false", place, 1
+    )
     assert "Lost write: " in printed and "harsher" not in printed
     assert "unsynced names were lost, as POSIX allows" in (place / "runs/latest/report.html").read_text()
     assert "the disk undoes the creation of log" in (place / "runs/latest/why.txt").read_text()
@@ -612,7 +616,7 @@ def test_a_call_without_a_model_ends_the_run_in_one_sentence(place: Path) -> Non
     assert "on n1 makes system call 321, which lockstep cannot model: use --world docker" in last
 
 
-@pytest.mark.parametrize("limit", ["--latency-max 1s", "--memory-max 1GB"])
+@pytest.mark.parametrize("limit", ["--set latency_max=1s", "--set memory_max=1GB"])
 def test_limits_are_refused(limit: str) -> None:
     assert "use --world docker" in refused(f"run --world lockstep {limit}".split())
 
@@ -749,5 +753,7 @@ def test_a_dependency_that_never_gets_healthy_ends_the_run(place: Path) -> None:
     words = write_project(
         place, "SERVE", {"sick": sick}, depends_on={"sick": {"condition": "service_healthy"}}
     )
-    printed = sunder(f"{words} --nemesis none --roles controller=node,sick=other", place, exits.HARNESS_ERROR)
+    printed = sunder(
+        f"{words} --nemesis none --set roles=controller=node,sick=other", place, exits.HARNESS_ERROR
+    )
     assert "controller depends on sick, which has not met `service_healthy`" in printed

@@ -35,7 +35,7 @@ def test_only_large_values_find_the_bug_and_the_small_run_keeps_them(tmp_path: P
     (tmp_path / "tiny_store.py").write_text(code)
     (tmp_path / "faults.yaml").write_text("- {at: 0.7s, fault: kill, nodes: n1, for: 0.1s}")
     sunder(RUN, 0)
-    assert "Crash" not in sunder(f"{RUN} --large-values", 1)
+    assert "Crash" not in sunder(f"{RUN} --set large_values=true", 1)
     assert " bytes)" in sunder("shrink runs/latest --plugin tiny_store.py", 0)
     assert json.loads((tmp_path / "runs/latest/schedule.json").read_text())["value_bytes_max"] == 16_384 // 3
     assert json.loads((tmp_path / "runs/latest/settings.json").read_text())["large_values"]
@@ -53,7 +53,9 @@ def test_only_large_values_find_the_bug_and_the_small_run_keeps_them(tmp_path: P
 def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, sent: str, limit: int) -> None:
     code = Path(__file__).with_name("tiny_store.py").read_text()
     (tmp_path / "tiny_store.py").write_text(code.replace("key, value)\n\n", f"key, {sent})\n\n"))
-    words = RUN.replace("--faults faults.yaml", "--nemesis none --large-values").replace("1s", "0.3s")
+    words = RUN.replace("--faults faults.yaml", "--nemesis none --set large_values=true").replace(
+        "1s", "0.3s"
+    )
     done = python("-m", "sunder", *words.split(), at=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     assert read_value_limit(read_journal(find_history(tmp_path / "runs/latest"))) == limit
@@ -77,7 +79,7 @@ def change_values(place: Path, how: str) -> None:
 @pytest.mark.nightly
 def test_changed_bytes_are_a_failure_and_no_limit(tmp_path: Path) -> None:
     change_values(tmp_path, "value[:600] + value[600:].upper()")
-    words = RUN.replace("--faults faults.yaml", "--nemesis none --large-values")
+    words = RUN.replace("--faults faults.yaml", "--nemesis none --set large_values=true")
     done = python("-m", "sunder", *words.split(), at=tmp_path)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "changed after 600 of its" in " ".join(done.stdout.split())

@@ -81,12 +81,12 @@ def test_weather_delays_some_messages_and_some_syncs_and_causes_no_error(tmp_pat
         return sum(op.end_ns - op.invoke.time > 8e6 for op in history.client if (op.f, op.node) == (f, node))
 
     for words, f, node in (("--nodes 2 --option syncs=false", "get", "n2"), ("--nodes 1", "put", "n1")):
-        assert 2 * count_slow(words, f, node) < count_slow(f"{words} --weather", f, node)
+        assert 2 * count_slow(words, f, node) < count_slow(f"{words} --set weather=true", f, node)
 
 
 @pytest.mark.nightly
 def test_weather_clogs_a_link_for_a_while_and_frees_it_again(tmp_path: Path) -> None:
-    history = run(tmp_path, "--rate 60 --time 6s --nodes 2 --option syncs=false --weather")
+    history = run(tmp_path, "--rate 60 --time 6s --nodes 2 --option syncs=false --set weather=true")
     speeds = "".join(
         "-" if op.end_ns - op.invoke.time > 4e6 else "+" for op in history.client if op.node == "n2"
     )

@@ -91,9 +91,9 @@ def test_an_append_to_a_preallocated_log_keeps_no_rename(
 @pytest.mark.nightly
 def test_a_finding_names_its_file_system(tmp_path: Path) -> None:
     write_store(tmp_path, at_start=RENAMED_FILE)
-    for command in (f"{RUN} --no-synced-start", "check runs/latest"):
+    for command in (f"{RUN} --set synced_start=false", "check runs/latest"):
         assert "as it can on XFS and btrfs; " in (printed := sunder(command, tmp_path, 1))
-        assert "--file-system ext4 is kinder" in printed
+        assert "--set file_system=ext4 is kinder" in printed
     assert "as it can on XFS" in (tmp_path / "runs/latest/report.html").read_text()
 
 
@@ -102,9 +102,9 @@ def test_a_finding_names_its_file_system(tmp_path: Path) -> None:
 def test_shrinking_keeps_an_unsynced_start_only_if_the_bug_needs_it(tmp_path: Path, needs_it: bool) -> None:
     write_store(tmp_path, at_start=FIRST_FILE if needs_it else "")
     printed = sunder(
-        f"{RUN} --no-synced-start --time 1s --keys 8 --option syncs={needs_it}".lower(), tmp_path, 1
+        f"{RUN} --set synced_start=false --time 1s --keys 8 --option syncs={needs_it}".lower(), tmp_path, 1
     )
-    assert "--file-system ext4, can lose" in printed and "--synced-start spares" in printed
+    assert "--set file_system=ext4, can lose" in printed and "--set synced_start=true spares" in printed
     printed = sunder("shrink runs/latest --plugin tiny_store.py --verbose", tmp_path, 0)
     assert f"disk     file system linux, {'not synced' if needs_it else 'synced'}" in printed
     settings = json.loads((tmp_path / "runs/latest/settings.json").read_text())
