@@ -12,8 +12,8 @@ REQUEST = 1000
 CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
 """The machine with this name is the controller's."""
 
-SCHEDULING = 4
-"""Raise this number whenever the scheduler gives seeds other runs. Saved runs and emitted tests record it."""
+SCHEDULING = 5
+"""Raise this number whenever a change of the supervisor gives seeds other runs. Saved runs and emitted tests record it."""
 
 BEGIN_NS = 2_000 * 10**9
 """The monotonic clock after the request `begin`."""

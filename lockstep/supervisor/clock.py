@@ -18,13 +18,17 @@ NEVER = 1 << 62
 TICK_NS = 1 << MOMENT_BITS
 """The timeouts of programs end only at the ticks of their node, about once in a millisecond. This rounds away the few
 nanoseconds by which further readings change a timeout. A round tick would not, because most timeouts are round too."""
+COARSE_TICK_NS, COARSE_TICK_CALLS = 4 * MS, 100
+"""Files get their times from a coarse clock, which ticks as in a kernel with HZ=250. Computing takes no time here, so it
+also ticks after this many system calls of the node. Otherwise, all files of a long build would have the same time."""
 LEAD_GRAIN_NS = 1 << 15
 """A timeout also waits for the lead of the clock, rounded up to this."""
 
 BOOT_NS, CHECKPOINT_NS = 1_000 * SECOND, 1_500 * SECOND
 """The monotonic clock when the controller starts, and after its checkpoint."""
 
-WALL_CLOCKS = (0, 5, 11)
+REALTIME_COARSE = 5
+WALL_CLOCKS = (0, REALTIME_COARSE, 11)
 """CLOCK_REALTIME, CLOCK_REALTIME_COARSE and CLOCK_TAI. The vDSO leaves clocks of CPU time to a system
 call. All other clocks show the monotonic time."""
 
@@ -38,8 +42,8 @@ SCRATCH_CODE = ADDRESS + 512
 
 ZEROS = ADDRESS + 2048
 """Memory that nothing writes to."""
-NOW, READINGS_LEFT, WALL_OFFSET, READING_NS, RANDOM = range(5)
-"""The numbers in the first page."""
+NOW, READINGS_LEFT, WALL_OFFSET, READING_NS, RANDOM, COARSE = range(6)
+"""The numbers in the first page. COARSE is the wall clock at the last extra tick of the coarse clock."""
 WALL_READING_NS = US
 """What a reading adds to the wall clock alone, because programs make ids and versions from its microseconds."""
 READINGS_MAX = 500
@@ -64,7 +68,8 @@ _CODE = bytes.fromhex(
     "49ff4808 7f07 b8e9030000 0f05"  # if --[r8 + 8] <= 0: syscall SPIN
     "498b4018 490100 498b00"  # mov rax, [r8 + 24]; add [r8], rax; mov rax, [r8]
     "31d2 b900ca9a3b c3"  # xor edx, edx; mov ecx, SECOND; ret
-    "49814010e8030000 49034010 c3"  # wall: add [r8 + 16], WALL_READING_NS; add rax, [r8 + 16]; ret
+    "49814010e8030000 49034010"  # wall: add [r8 + 16], WALL_READING_NS; add rax, [r8 + 16]
+    "83ff05 7504 49894028 c3"  # if edi is REALTIME_COARSE: mov [r8 + 40], rax; ret
 )
 
 _RANDOM_OFFSET = 0x800
@@ -116,7 +121,25 @@ class Clock:
         if clock_id not in WALL_CLOCKS:
             return page[NOW]
         page[WALL_OFFSET] += WALL_READING_NS
+        if clock_id == REALTIME_COARSE:
+            self.tick_coarse_clock()
         return page[NOW] + page[WALL_OFFSET]
+
+    def tick_coarse_clock(self) -> None:
+        """Lets the coarse clock catch up with the wall clock. Each reading of REALTIME_COARSE does that too."""
+        self.page[COARSE] = self.page[NOW] + self.page[WALL_OFFSET]
+
+    def round_to_coarse_ns(self, wall_ns: int) -> int:
+        """Returns what the coarse clock shows at this reading of the wall clock.
+
+        It also ticks at each full second, because a new file is never older than the result of `time`.
+        """
+        ticks = (
+            wall_ns - (wall_ns - self.phase_ns) % COARSE_TICK_NS,
+            wall_ns - wall_ns % SECOND,
+            self.page[COARSE],
+        )
+        return max(each for each in ticks if each <= wall_ns)  # the wall clock may have jumped back
 
     def find_lead_ns(self, now_ns: int) -> int:
         """Returns how far readings have put the wall clock ahead of the true time."""

@@ -8,10 +8,11 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import re
 import stat
 from collections.abc import Generator
 from contextlib import contextmanager, nullcontext, suppress
-from pathlib import PurePosixPath
+from pathlib import Path, PurePosixPath
 from weakref import WeakKeyDictionary
 
 from sunder.history.capture import Event
@@ -27,6 +28,7 @@ from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
 from sunder.lockstep.supervisor.output import Naming, name_open, name_path
 from sunder.lockstep.supervisor.procfs import ProcFiles
+from sunder.lockstep.supervisor.sandbox import LINKS
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Node,
@@ -103,6 +105,8 @@ class Files:
         path = self._resolve(thread, folder, name)
         if "proc/" in path and (plain := "/" + os.path.normpath(path).lstrip("/")).startswith("/proc/"):
             return self._open_proc(thread, plain, flags)
+        if "dev/" in path:
+            _check_device(thread.node, "/" + os.path.normpath(path).lstrip("/"))
         if self._fifos.is_fifo(thread.node, path):
             return self._fifos.open(thread, path, flags)
         if flags & os.O_DIRECT and not linux.has_direct_tmpfs():
@@ -264,9 +268,13 @@ class Files:
 
     def _change_names(self, thread: Thread, *paths: str) -> int:
         """Makes the current call, which creates, removes or renames these paths."""
-        places = [_find_place(thread.node, path) for path in paths]
+        node = thread.node
+        places = [_find_place(node, path) for path in paths]
+        keys = [_find_key(node, path, os.O_NOFOLLOW) for path in paths]
         if (result := thread.execute()) >= 0:
-            self._notice_names(thread.node, places)
+            self._notice_names(node, places)
+            for key in filter(None, [*keys, _find_key(node, paths[-1], os.O_NOFOLLOW)]):
+                self._metadata.touch_status(node, key)
         return result
 
     def _notice_names(self, node: Node, places: list[Place]) -> None:
@@ -396,6 +404,18 @@ class Files:
         )
         return 0
 
+    def chmod(self, thread: Thread, name: Address) -> int:
+        return self.fchmodat(thread, AT_FDCWD, name)
+
+    def fchmod(self, thread: Thread, number: int) -> int:
+        return self.fchmodat(thread, number, 0)
+
+    def fchmodat(self, thread: Thread, folder: int, name: Address) -> int:
+        key = self._find_key_at(thread, folder, name, 0)
+        if not (failed := thread.execute()) and key:
+            self._metadata.touch_status(thread.node, key)
+        return failed
+
     def chown(self, thread: Thread, name: Address, user: int, group: int) -> int:
         return self.fchownat(thread, AT_FDCWD, name, user, group, 0)
 
@@ -415,7 +435,7 @@ class Files:
         )
         if not (is_own or thread.node.has_root):
             return -errno.EPERM
-        known = self._metadata.find(thread.node, key)
+        known = self._metadata.touch_status(thread.node, key)
         known.user = known.user if user == -1 else user % IDS
         known.group = known.group if group == -1 else group % IDS
         return 0
@@ -440,12 +460,11 @@ class Files:
     def _set_times(self, thread: Thread, key: Key | None, times: Times) -> int:
         if (failed := thread.execute()) or key is None:
             return failed
-        known, now_ns = self._metadata.find(thread.node, key), self._metadata.read_clock_ns(thread.node)
+        known = self._metadata.touch_status(thread.node, key)
         known.accessed_ns, known.modified_ns = (
-            {UTIME_NOW: now_ns, UTIME_OMIT: old_ns}.get(rest_ns, seconds * SECOND + rest_ns)
+            {UTIME_NOW: known.changed_ns, UTIME_OMIT: old_ns}.get(rest_ns, seconds * SECOND + rest_ns)
             for (seconds, rest_ns), old_ns in zip(times, (known.accessed_ns, known.modified_ns), strict=True)
         )
-        known.changed_ns = now_ns
         return 0
 
     # Extended attributes
@@ -476,7 +495,10 @@ class Files:
             raise Missing("an extended attribute outside `user.`", errno.EOPNOTSUPP)
         disk, inode = self._regular.find_journal(key) if key else (None, None)
         with disk.tree.changing_attributes(inode) if disk and inode else nullcontext():
-            return _execute_xattr(thread)
+            failed = _execute_xattr(thread)
+        if key and not failed:
+            self._metadata.touch_status(thread.node, key)
+        return failed
 
     def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
         if not (name and thread.memory.read_text(name)):
@@ -484,6 +506,19 @@ class Files:
         return _find_key(
             thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
         )
+
+
+def _check_device(node: Node, path: str) -> None:
+    """Raises Missing for a device that the host has, and the node lacks."""
+    if (
+        not path.startswith("/dev/")
+        or path.startswith(("/dev/.", "/dev/shm/", *LINKS))
+        or _find_key(node, path)
+    ):
+        return
+    if Path(path).is_char_device() or Path(path).is_block_device():
+        is_terminal = re.match(r"/dev/(ptmx|pts/|tty|console)", path)
+        raise Missing(f"the {'terminal' if is_terminal else 'device'} {path}", errno.ENOENT, path)
 
 
 def _execute_xattr(thread: Thread) -> int:

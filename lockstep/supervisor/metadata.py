@@ -1,6 +1,9 @@
 """What programs can find out about files: their times, numbers and owners, and the order in a directory.
 
 The real values depend on the host and on the real clock, so the supervisor replaces them.
+
+Folders behave as in ext4. The position of an entry is a hash of its name, and the seed chooses the hash function. So
+the order looks random, but an entry keeps its place while others come and go.
 """
 
 from __future__ import annotations
@@ -10,11 +13,13 @@ import os
 import shutil
 import stat
 import struct
-from bisect import bisect
+from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import NamedTuple
 
+from xxhash import xxh3_64_intdigest
+
+from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
 from sunder.lockstep.supervisor.time import REALTIME
@@ -28,10 +33,11 @@ STAT = struct.Struct("QQQIII4xQqqqqqqqqq")
 DEVICE = os.makedev(8, 0)
 BLOCK_BYTES = 4096
 PYCACHE = "__pycache__"
-TYPE_AT = 18
-"""The offset of the type in a `struct linux_dirent64`."""
-LISTINGS_KEPT = 1_000
-"""Later listings are forgotten at their end, so `seekdir` cannot return to them."""
+FIRST_HASH, END = 1 << 23, (1 << 31) - 1
+"""Positions in a folder. Lower ones are for the numbers in /proc, and some file systems allow no higher ones."""
+
+Listing = list[tuple[int, list[str]]]
+"""The positions in a folder in ascending order, each with its names. Rarely, two names have the same hash."""
 
 
 @dataclass(slots=True)
@@ -45,15 +51,8 @@ class Attributes:
     user: int | None = None
     """None for a file that nobody has given away. It belongs to whoever asks."""
     group: int | None = None
-
-
-class Listing(NamedTuple):
-    """The entries of a folder that a program has begun to read. The position of its descriptor names the next one."""
-
-    start: int
-    end: int
-    """The next listing starts right after this position, because some file systems allow only 31 bits."""
-    entries: list[bytes]
+    listing: Listing | None = None
+    """The entries of a folder that a program has begun to read, until the folder changes."""
 
 
 class Metadata:
@@ -64,7 +63,6 @@ class Metadata:
         self.began_ns = began_ns
         self._known: dict[Node, dict[Key, Attributes]] = {}
         self._first_numbers: dict[Node, int] = {}
-        self._listings: dict[Node, list[Listing]] = {}
 
     def find(self, node: Node, key: Key) -> Attributes:
         known = self._known.setdefault(node, {})
@@ -75,13 +73,24 @@ class Metadata:
     def forget(self, node: Node) -> None:
         """Gives all files of a node new numbers. A loader that has seen the old ones must not meet them again."""
         self._known[node], self._first_numbers[node] = {}, 1 << 20
-        self._listings.pop(node, None)
+
+    def notice_copy(self, node: Node, old: Key, new: Key) -> None:
+        """Lets a copy take the place of a file, with its number and its times."""
+        known = self.find(node, old)
+        self._known[node][new] = known
 
     def touch(self, node: Node, key: Key) -> None:
-        known = self.find(node, key)
-        known.changed_ns = known.modified_ns = self.read_clock_ns(node)
+        """Notes a change of the content."""
+        known = self.touch_status(node, key)
+        known.modified_ns, known.listing = known.changed_ns, None
         if known.accessed_ns is None:
             known.accessed_ns = known.changed_ns
+
+    def touch_status(self, node: Node, key: Key) -> Attributes:
+        """Notes any change, such as one of the owner or the name."""
+        known = self.find(node, key)
+        known.changed_ns = node.clock.round_to_coarse_ns(self.read_clock_ns(node))
+        return known
 
     def read_clock_ns(self, node: Node) -> int:
         return node.clock.read_ns(REALTIME, self._scheduler.now_ns)
@@ -117,28 +126,27 @@ class Metadata:
     def read_folder(
         self, thread: Thread, fd: int, address: Address, room: int, only: list[str] | None
     ) -> int:
-        """Answers `getdents64` in the order of the names. `only` limits them."""
-        listings = self._listings.setdefault(thread.node, [Listing(0, 0, [])])
-        if not (position := os.lseek(fd, 0, os.SEEK_CUR)):
-            position = listings[-1].end + 1
-            entries = self._list(thread.node, fd, only, position)
-            listings.append(Listing(position, position + len(entries), entries))
-        number = bisect(listings, position, key=lambda each: each.start) - 1
-        start, _, entries = listings[number]
-        index, content = position - start, bytearray()
-        is_old = thread.registers[NUMBER] == Call.getdents  # it puts the type last
-        while index < len(entries) and len(content) + len(entries[index]) <= room:
-            entry = entries[index]
-            content += entry[:TYPE_AT] + entry[TYPE_AT + 1 :] + entry[TYPE_AT:][:1] if is_old else entry
-            index += 1
-        os.lseek(fd, start + index, os.SEEK_SET)
+        """Answers `getdents64` and `getdents`. `only` limits the names."""
+        if (position := os.lseek(fd, 0, os.SEEK_CUR)) >= END:
+            return 0
+        node, status, content = thread.node, os.fstat(fd), b""
+        known = self.find(node, (status.st_dev, status.st_ino))
+        if known.listing is None or not position:
+            known.listing = _list(node, fd, only)
+        listing, is_old = known.listing, thread.registers[NUMBER] == Call.getdents
+        for index in range(bisect_left(listing, position, key=lambda each: each[0]), len(listing)):
+            position, names = listing[index]
+            following = listing[index + 1][0] if index + 1 < len(listing) else END
+            entries = b"".join(self._pack_entry(node, fd, name, following, is_old=is_old) for name in names)
+            if len(content) + len(entries) > room:
+                break
+            content += entries
+        else:
+            position, known.listing = END, None
         if content:
             thread.memory.write(address, content)
-        elif index < len(entries):
-            return -errno.EINVAL
-        elif number > LISTINGS_KEPT:
-            entries.clear()
-        return len(content)
+        os.lseek(fd, position, os.SEEK_SET)
+        return len(content) if content or position == END else -errno.EINVAL
 
     def remove_hidden(self, node: Node, fd: int) -> None:
         """Empties a folder that looks empty to the node."""
@@ -149,20 +157,38 @@ class Metadata:
         """Listings leave out the compiled Python of the host (bytecode.py)."""
         return name == PYCACHE and (status.st_dev, status.st_ino) not in self._known.get(node, ())
 
-    def _list(self, node: Node, fd: int, only: list[str] | None, start: int) -> list[bytes]:
-        """Returns the entries of a folder as `struct linux_dirent64`. Each names the position of the next one."""
-        entries: list[bytes] = []
-        for name in [".", "..", *sorted(os.listdir(fd) if only is None else only)]:
-            try:
-                status = os.stat(name, dir_fd=fd, follow_symlinks=False)
-            except OSError:  # it has just been deleted, or is a link that only the node can read
-                continue
-            if self._is_hidden(node, name, status):
-                continue
-            number, text = self.find(node, (status.st_dev, status.st_ino)).number, os.fsencode(name)
-            size = (19 + len(text)) // 8 * 8 + 8
-            head = struct.pack(
-                "QqHB", number, start + len(entries) + 1, size, stat.S_IFMT(status.st_mode) >> 12
+    def _pack_entry(self, node: Node, fd: int, name: str, following: int, *, is_old: bool) -> bytes:
+        """Returns a `struct linux_dirent64`, or nothing for a name that listings leave out. The old form has the type last."""
+        try:
+            status = os.stat(name, dir_fd=fd, follow_symlinks=False)
+        except OSError:  # it has just been deleted, or is a link that only the node can read
+            return b""
+        if self._is_hidden(node, name, status):
+            return b""
+        number, text = self.find(node, (status.st_dev, status.st_ino)).number, os.fsencode(name)
+        size, kind = (19 + len(text)) // 8 * 8 + 8, bytes([stat.S_IFMT(status.st_mode) >> 12])
+        head = struct.pack("QqH", number, following, size)
+        text = text.ljust(size - len(head) - 1, b"\0")
+        return head + (text + kind if is_old else kind + text)
+
+
+def _list_names(fd: int) -> list[str]:
+    os.lseek(fd, 0, os.SEEK_SET)  # `listdir` begins at the position of the descriptor
+    return os.listdir(fd)
+
+
+def _list(node: Node, fd: int, only: list[str] | None) -> Listing:
+    """As in Linux, /proc lists the dots first, and numbers in ascending order."""
+    places: dict[int, list[str]] = {}
+    is_proc = f"{linux.read_path(f'/proc/self/fd/{fd}')}/".startswith("/proc/")
+    for name in [".", "..", *sorted(_list_names(fd) if only is None else only)]:
+        if is_proc and name in (".", ".."):
+            position = len(name)
+        elif is_proc and name.isdecimal():
+            position = 3 + int(name)
+        else:
+            position = FIRST_HASH + xxh3_64_intdigest(os.fsencode(name), node.folder_seed) % (
+                END - FIRST_HASH
             )
-            entries.append((head + text).ljust(size, b"\0"))
-        return entries
+        places.setdefault(position, []).append(name)
+    return sorted(places.items())

@@ -84,6 +84,10 @@ class Node:
     instant_ns: int = 0
     turns: int = 0
     """When its threads last ran, and how many turns they had then."""
+    calls: int = 0
+    """Counts its system calls for the coarse clock. Writes do not count, because they may be log lines."""
+    folder_seed: int = 0
+    """Decides the order in which its folders are listed."""
     worked_ns: int = 0
     """When one of its threads last made a step that was no turn of a cycle (deaths.py)."""
 

@@ -17,6 +17,7 @@ from sunder.history.capture import Event
 from sunder.lockstep.protocol import BEGIN_NS, Hang, Start
 from sunder.lockstep.supervisor import go, preemption, processor
 from sunder.lockstep.supervisor.clock import (
+    COARSE_TICK_CALLS,
     MS,
     NEVER,
     RANDOM,
@@ -219,6 +220,10 @@ class Stepper:
         if (number := thread.registers[NUMBER]) not in self._table:
             raise Unmodelled(f"makes system call {number}")
         name, thread.new_call = self._table[number]
+        if number not in LOGGING:
+            thread.node.calls += 1
+            if not thread.node.calls % COARSE_TICK_CALLS:
+                thread.node.clock.tick_coarse_clock()
         is_quiet = thread.new_call.is_quiet
         if is_quiet is True or (is_quiet and is_quiet(thread)):
             return ""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 
 from sunder.lockstep.supervisor import go
-from sunder.lockstep.supervisor.clock import NEVER, SECOND, US
+from sunder.lockstep.supervisor.clock import COARSE_TICK_NS, NEVER, REALTIME_COARSE, SECOND, US
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -67,7 +67,7 @@ class Time:
         return 0
 
     def clock_getres(self, thread: Thread, clock_id: int, result: Address) -> int:
-        write_span_ns(thread, result, 1)
+        write_span_ns(thread, result, COARSE_TICK_NS if clock_id == REALTIME_COARSE else 1)
         return 0
 
     def gettimeofday(self, thread: Thread, result: Address) -> int:
