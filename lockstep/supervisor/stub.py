@@ -16,7 +16,7 @@ from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.debuggee import Debuggee, Reason
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.scheduler import Process, Thread
-from sunder.lockstep.supervisor.tracee import GETFPREGS, GETREGS, SYSCALL, Tracee
+from sunder.lockstep.supervisor.tracee import FS_BASE, GETFPREGS, GETREGS, SYSCALL, Address, Tracee
 
 SUPPORTED = (
     "PacketSize=20000;QStartNoAckMode+;multiprocess+;swbreak+;exec-events+;"
@@ -49,6 +49,8 @@ TYPES = {
     80: "i387_ext",
     128: "uint128",
 }
+MODULE_ID = b"_thread_db_link_map_l_tls_modid".hex()
+"""glibc tells debuggers at this symbol where a `link_map` has the id of its thread-local variables."""
 GDB_SIGNALS = {signal.SIGBUS: 10}
 """The signals that have other numbers in the protocol."""
 
@@ -77,6 +79,7 @@ class Stub:
         """The debugger knows the process by this id, even after a restart."""
         self._received = b""
         self._files = set[int]()
+        self._module_id_symbol: Address = 0
         self._acknowledges, self._is_gdb, self._has_left = True, False, False
 
     def attach(self) -> None:
@@ -187,8 +190,8 @@ class Stub:
                 return f"{self._tell_time()}\n".encode().hex()
             case ["qThreadExtraInfo", name]:
                 return os.fsencode(linux.read_proc(self._find(name).tid, "comm").strip()).hex()
-            case ["qAttached", *_]:
-                return "1"
+            case ["qSymbol" | "qGetTLSAddr", *words]:
+                return self._answer_about_thread_locals(words)
             case ["Z0", address, _]:
                 process.memory.read(int(address, 16), 1)
                 breakpoints.add(int(address, 16))
@@ -219,6 +222,8 @@ class Stub:
             "qC": f"QC{self._name(self._thread)}",
             "qfThreadInfo": f"m{','.join(map(self._name, threads))}",
             "qsThreadInfo": "l",
+            "qAttached": "1",
+            f"qAttached:{self._pid:x}": "1",
             "vCont?": "vCont;c;C;s;S",
         }.get(packet, "")
 
@@ -229,6 +234,33 @@ class Stub:
         """A name may also mean any thread."""
         named = (each for each in self._debuggee.process.threads if self._name(each) == name)
         return next(named, self._thread)
+
+    def _answer_about_thread_locals(self, words: list[str]) -> str:
+        """gdb offers to look up symbols whenever it has loaded a library."""
+        match words:
+            case ["", ""]:
+                return f"qSymbol:{MODULE_ID}"
+            case [address, _]:
+                self._module_id_symbol = int(address or "0", 16)
+                return "OK"
+            case _:
+                name, offset, module = words
+                return f"{self._find_thread_locals(self._find(name), int(module, 16)) + int(offset, 16):x}"
+
+    def _find_thread_locals(self, thread: Thread, module: Address) -> Address:
+        """Returns where a thread has the thread-local variables of the program or a library. `module` is its `link_map`.
+
+        Raises ValueError if the thread has none yet.
+        """
+        memory, number = thread.memory, 1  # the program itself comes first
+        if module and memory.unpack("32xQ", module)[0]:  # `l_prev`
+            _, _, offset = memory.unpack("III", self._module_id_symbol)
+            (number,) = memory.unpack("Q", module + offset)
+        (vector,) = memory.unpack("8xQ", thread.registers[FS_BASE])  # the DTV, with its length before it
+        (length,), (block,) = (memory.unpack("q", vector + 16 * each) for each in (-1, number))
+        if not 0 < number <= length or block <= 0:
+            raise ValueError(number)
+        return block
 
     def _read_object(self, what: str, name: str) -> bytes:
         if what == "features":
