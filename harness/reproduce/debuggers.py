@@ -1,5 +1,6 @@
 """Starts gdb or dlv for a stopped node, and reads the stacks of a core dump with the tool for its language."""
 
+import ctypes
 import os
 import re
 import shlex
@@ -18,6 +19,7 @@ from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
 from sunder.machine.failpoints.functions import list_sections
+from sunder.machine.syscalls import Call
 
 Language = Literal["Go", "Java", "Python", "native"]
 
@@ -49,7 +51,7 @@ def find_language(program: Program) -> Language:
 
 def find_tool(name: str) -> str:
     """Raises UsageError if it is not installed."""
-    go = os.environ.get("GOBIN") or Path(os.environ.get("GOPATH") or Path.home() / "go", "bin")
+    go = os.environ.get("GOBIN") or Path(os.environ.get("GOPATH") or os.path.expanduser("~/go"), "bin")
     folders = (os.environ.get("PATH", ""), os.path.dirname(sys.executable), str(go))
     if found := shutil.which(name, path=os.pathsep.join(folders)):
         return found
@@ -172,20 +174,25 @@ class Session:
             link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         return link
 
+    def _keep_open(self, fd: int) -> str:
+        """Closes a descriptor when the session ends. Returns a short path at which the debugger finds its file."""
+        self._stack.callback(os.close, fd)
+        return f"/proc/{os.getpid()}/fd/{fd}"
+
     def _listen_for_gdb(self, folder: Path) -> socket.socket:
         if self.port:
             listener = _listen(self.port)
             screen.note(f"waiting for gdb or an editor: `target remote 127.0.0.1:{self.port}`")
             return listener
-        listener = socket.create_server(str(folder / "gdb"), family=socket.AF_UNIX)
+        path = f"{self._keep_open(os.open(folder, os.O_PATH))}/gdb"  # the path of a socket must be short
+        listener = socket.create_server(path, family=socket.AF_UNIX)
         quiet = ["-q", "-iex", "set print thread-events off", "-iex", "set remotetimeout 60"]
         script = ["-batch", "-x", str(self.script)] if self.script else []
-        self._start([find_tool("gdb"), *quiet, "-ex", f"target remote {folder / 'gdb'}", *script])
+        self._start([find_tool("gdb"), *quiet, "-ex", f"target remote {path}", *script])
         return listener
 
     def _listen_for_dlv(self, program: Program, folder: Path) -> socket.socket:
-        (server := folder / "lldb-server").write_text(LLDB_SERVER)
-        server.chmod(0o700)
+        (server := folder / "lldb-server").symlink_to(self._keep_open(_make_script(LLDB_SERVER)))
         words = [find_tool("dlv"), "exec", shutil.copy(program.file, folder / "program"), "--backend=lldb"]
         if self.port:
             _listen(self.port).close()
@@ -220,6 +227,17 @@ class Session:
                 raise UsageError(
                     f"the debugger has ended with status {status} before it connected: see its output above"
                 )
+
+
+def _make_script(text: str) -> int:
+    """Returns an executable file in memory, because the temporary folder may be mounted with `noexec`."""
+    with open(
+        ctypes.CDLL(None).syscall(Call.memfd_create, b"script", 0), "w"
+    ) as file:  # some Pythons lack it
+        file.write(text)
+        return os.open(
+            f"/proc/self/fd/{file.fileno()}", os.O_RDONLY
+        )  # Linux runs no file that is open for writing
 
 
 def _listen(port: int) -> socket.socket:
