@@ -71,6 +71,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     go_mode: GoMode = "full"
     has_root: bool = True
     """Whether its programs have root's rights, whatever their user. Otherwise, they have those of the caller."""
+    keeps_mount_options: bool = False
+    """Whether a mount of the host stays read-only or `noexec`, unless the host's root has that option too."""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):

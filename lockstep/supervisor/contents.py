@@ -11,7 +11,7 @@ from sunder.history.capture import Event
 from sunder.lockstep.supervisor.clock import US
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile, Transfer
 from sunder.lockstep.supervisor.disk import Disk
-from sunder.lockstep.supervisor.metadata import Key, Metadata
+from sunder.lockstep.supervisor.metadata import Metadata
 from sunder.lockstep.supervisor.output import Outputs, name_file
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
@@ -22,6 +22,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Thread,
     spread,
 )
+from sunder.lockstep.supervisor.splits import Key
 from sunder.machine.disk.journal import JOURNAL_BYTES_MAX, PAGE_BYTES, File, Inode, list_pages
 
 

@@ -12,6 +12,7 @@ import re
 import stat
 from collections.abc import Generator
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path, PurePosixPath
 from weakref import WeakKeyDictionary
 
@@ -25,7 +26,7 @@ from sunder.lockstep.supervisor.fifos import Fifos
 from sunder.lockstep.supervisor.futexes import list_shared_mappings
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.linux import AT_FDCWD
-from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
+from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Metadata
 from sunder.lockstep.supervisor.output import Naming, name_open, name_path
 from sunder.lockstep.supervisor.procfs import ProcFiles
 from sunder.lockstep.supervisor.sandbox import LINKS
@@ -36,6 +37,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Process,
     Thread,
 )
+from sunder.lockstep.supervisor.splits import COPY, Key
 from sunder.lockstep.supervisor.tracee import NUMBER, R8, RDI, RDX, RSI, Address, Long
 from sunder.machine.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
 from sunder.machine.disk.names import USER, Folder
@@ -113,6 +115,8 @@ class Files:
             raise Missing("O_DIRECT on a host older than Linux 6.6", errno.EINVAL)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             return self._open_nameless(thread)
+        if flags & (os.O_ACCMODE | os.O_TRUNC):
+            self._prepare_change(thread.node, path)
         self._regular.outputs.notice_open(thread, path, lambda: _can_open(thread.node, path, flags))
         if not flags & (os.O_CREAT | os.O_TRUNC):
             source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
@@ -162,6 +166,12 @@ class Files:
             base = link
         return os.path.join(base, path) if path else base
 
+    def _prepare_change(self, node: Node, path: str, flags: int = 0, *, is_of_name: bool = False) -> None:
+        """Replaces a part of a split folder by a copy (splits.py). For a subfolder, only a change of its name needs that."""
+        key = _find_key(node, path, flags) if node.splits.parts else None
+        if key and key in node.splits.parts and (is_of_name or not _find_key(node, f"{path}/.")):
+            node.splits.replace(key, partial(self._metadata.notice_copy, node))
+
     # Names
 
     def change_name(self, thread: Thread, name: Address) -> int:
@@ -185,7 +195,11 @@ class Files:
             with suppress(OSError), _opening(thread.node, path, os.O_DIRECTORY | os.O_NOFOLLOW) as fd:
                 if os.fstat(fd).st_dev not in self._regular.disks:  # a journal must see each change
                     self._metadata.remove_hidden(thread.node, fd)
+                if _find_key(thread.node, path) in thread.node.splits.parts and os.listdir(fd):
+                    return -errno.ENOTEMPTY  # a copy could be large, and would be in vain
+            self._prepare_change(thread.node, path, os.O_NOFOLLOW, is_of_name=True)
         else:
+            self._prepare_change(thread.node, path, os.O_NOFOLLOW)
             with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
                 event = self._regular.outputs.capture_destruction(thread, "unlink", fd)
         if not (failed := self.change_name_at(thread, folder, name)) and event:
@@ -208,12 +222,16 @@ class Files:
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
         origin, path = self._resolve(thread, source, old), self._resolve(thread, target, new)
         flags = thread.registers[R8] if thread.registers[NUMBER] == Call.renameat2 else 0
+        for each in (origin, path):
+            self._prepare_change(thread.node, each, os.O_NOFOLLOW, is_of_name=True)
         event = self._capture_naming(
             thread, "exchange" if flags & RENAME_EXCHANGE else "rename", origin, path
         )
         failed = self._change_names(thread, origin, path)
         if failed == -errno.EXDEV:
-            failed = self._rename_in_overlay(thread, origin, path, flags)
+            places = [_find_place(thread.node, each) for each in (origin, path)]
+            if not (failed := self._rename_in_overlay(thread, origin, path, flags)):
+                self._notice_names(thread.node, places)
         if not failed:
             if event:
                 event.done_ns = event.at_ns
@@ -235,12 +253,19 @@ class Files:
 
     def _rename_in_overlay(self, thread: Thread, old: str, new: str, flags: int) -> int:
         """An overlay refuses to rename a folder of the host. So this moves its content instead."""
+        node, moved = thread.node, _find_key(thread.node, old, os.O_NOFOLLOW)
         (here, name), (there, new_name) = (os.path.split(each.rstrip("/")) for each in (old, new))
         with (
             _opening(thread.node, here, os.O_PATH) as source,
             _opening(thread.node, there, os.O_PATH) as target,
         ):
             if linux.find_mount(source) != linux.find_mount(target):
+                if _is_in_one_split(node, old, new):
+                    if flags & RENAME_EXCHANGE or (moved and node.splits.is_split(moved)):
+                        raise Missing("such a rename beside a mount", errno.EXDEV, "cross-device link")
+                    notice = partial(self._metadata.notice_copy, node)
+                    node.splits.move(source, name, target, new_name, flags, notice)
+                    return 0
                 if thread.node.is_controller or self._regular.outputs.machines[thread.node].data:
                     return -errno.EXDEV  # as between the volumes of a container
                 raise Missing("a rename between two top folders", errno.EXDEV, "cross-device link")
@@ -253,11 +278,15 @@ class Files:
         return self.linkat(thread, AT_FDCWD, old, AT_FDCWD, new)
 
     def linkat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
-        path, event = self._resolve(thread, target, new), None
+        path, origin, event = self._resolve(thread, target, new), "", None
         with suppress(OSError):  # the kernel reports a wrong source
-            event = self._capture_naming(thread, "link", self._resolve(thread, source, old), path)
+            origin = self._resolve(thread, source, old)
+            self._prepare_change(thread.node, origin, os.O_NOFOLLOW)
+            event = self._capture_naming(thread, "link", origin, path)
         if not (failed := self._change_names(thread, path)) and event:
             event.done_ns = event.at_ns
+        if failed == -errno.EXDEV and _is_in_one_split(thread.node, origin, path):
+            raise Missing("a hard link between two folders beside a mount", errno.EXDEV, "cross-device link")
         return failed
 
     def symlink(self, thread: Thread, content: Address, name: Address) -> int:
@@ -298,6 +327,7 @@ class Files:
 
     def truncate(self, thread: Thread, name: Address, size: Long) -> int | None:
         path = self._resolve(thread, AT_FDCWD, name)
+        self._prepare_change(thread.node, path)
         self._capture_truncation(thread, path, size)
         key = _find_key(thread.node, path)
         return key and self._resize(thread, key, size)
@@ -501,11 +531,17 @@ class Files:
         return failed
 
     def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
+        """Returns the file whose attributes a call is about to change."""
         if not (name and thread.memory.read_text(name)):
             return None if folder == AT_FDCWD else self._descriptors.find(thread, folder).key
-        return _find_key(
-            thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
-        )
+        path, flags = self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
+        self._prepare_change(thread.node, path, flags)
+        return _find_key(thread.node, path, flags)
+
+
+def _is_in_one_split(node: Node, old: str, new: str) -> bool:
+    source, target = (_find_place(node, each)[0] for each in (old, new))
+    return bool(source and target and node.splits.is_one_mount(source, target))
 
 
 def _check_device(node: Node, path: str) -> None:
@@ -543,16 +579,16 @@ def _copy_up(parent: int, name: str) -> None:
     """Replaces a folder, and all below it, by new ones with the same content. Leaves any other file as it is."""
     if not stat.S_ISDIR(mode := os.lstat(name, dir_fd=parent).st_mode):
         return
-    os.mkdir(copy := ".lockstep-copy", dir_fd=parent)
-    os.chmod(copy, mode, dir_fd=parent)
+    os.mkdir(COPY, dir_fd=parent)
+    os.chmod(COPY, mode, dir_fd=parent)
     folder = os.open(name, os.O_DIRECTORY, dir_fd=parent)
     try:
         for entry in os.listdir(folder):
             _copy_up(folder, entry)
-            os.rename(entry, f"{copy}/{entry}", src_dir_fd=folder, dst_dir_fd=parent)
+            os.rename(entry, f"{COPY}/{entry}", src_dir_fd=folder, dst_dir_fd=parent)
     finally:
         os.close(folder)
-    os.rename(copy, name, src_dir_fd=parent, dst_dir_fd=parent)
+    os.rename(COPY, name, src_dir_fd=parent, dst_dir_fd=parent)
 
 
 def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:

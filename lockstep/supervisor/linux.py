@@ -48,19 +48,28 @@ def mount(source: str, target: str, kind: str = "", flags: int = 0, options: str
     call(Call.mount, source, target, kind, flags, options)
 
 
+def unmount(target: str) -> None:
+    detach = 2
+    call(Call.umount2, target, detach)
+
+
+def restrict_mount(target: str, options: int, *, is_recursive: bool = False) -> None:
+    """Adds options to a mount. They have the bits of `statvfs`, such as `os.ST_RDONLY`."""
+    attributes = options.to_bytes(32, "little")
+    call(Call.mount_setattr, AT_FDCWD, target, 0x8000 if is_recursive else 0, attributes, len(attributes))
+
+
 def bind_read_only(source: str, target: str) -> None:
     """Shows a folder, and all mounts below it, at another path where nobody can change them."""
-    recursive, read_only = 0x8000, (1).to_bytes(32, "little")
     mount(source, target, flags=MS_BIND | MS_REC)
-    call(Call.mount_setattr, AT_FDCWD, target, recursive, read_only, len(read_only))
+    restrict_mount(target, os.ST_RDONLY, is_recursive=True)
 
 
 def change_root(folder: str) -> None:
     """Makes a mount the root of this mount namespace, and removes all mounts outside of it."""
-    detach = 2
     os.chdir(folder)
     call(Call.pivot_root, ".", ".")
-    call(Call.umount2, ".", detach)
+    unmount(".")
     os.chdir("/")
 
 

@@ -22,12 +22,10 @@ from xxhash import xxh3_64_intdigest
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread
+from sunder.lockstep.supervisor.splits import Key
 from sunder.lockstep.supervisor.time import REALTIME
 from sunder.lockstep.supervisor.tracee import NUMBER, Address
 from sunder.machine.syscalls import Call
-
-Key = tuple[int, int]
-"""The real device and inode of a file."""
 
 STAT = struct.Struct("QQQIII4xQqqqqqqqqq")
 DEVICE = os.makedev(8, 0)

@@ -13,7 +13,7 @@ import shutil
 import signal
 import socket
 import stat
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -32,6 +32,7 @@ from sunder.lockstep.supervisor.linux import (
 )
 from sunder.lockstep.supervisor.procfs import FIXED
 from sunder.lockstep.supervisor.scheduler import Node
+from sunder.lockstep.supervisor.splits import Splits
 from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
 from sunder.machine.disk.journal import list_blocks
 from sunder.machine.syscalls import Call
@@ -73,11 +74,9 @@ def isolate(workspace: Path) -> None:
 
     The kernel kills all other processes in them when this one ends. It ends when its parent does.
     """
-    user, group = os.getuid(), os.getgid()
     with needing("create user namespaces"):
-        linux.unshare(linux.NEWUSER | NEWPID | NEWNS | NEWNET)
-        for name, text in (("uid_map", f"0 {user} 1"), ("setgroups", "deny"), ("gid_map", f"0 {group} 1")):
-            Path("/proc/self", name).write_text(text)
+        _enter_user_namespace()
+        linux.unshare(NEWPID | NEWNS | NEWNET)
     alive, held = os.pipe()
     if child := os.fork():
         code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
@@ -99,6 +98,35 @@ def isolate(workspace: Path) -> None:
     os.umask(0o022)
 
 
+def _enter_user_namespace() -> None:
+    """Makes the caller the root of a new namespace. If the caller is root, the files of all users keep their owners there.
+
+    Otherwise root would lose its rights to them, such as to the project of the user who has called `sudo`. Only a process
+    that stays outside may map other ids than its own.
+    """
+    own, folder = {"uid_map": os.getuid(), "gid_map": os.getgid()}, Path("/proc/self").resolve()
+    is_inside, tell_inside = os.pipe()
+    if not (helper := os.fork()):
+        with suppress(OSError):  # a container may deny root this right
+            os.close(tell_inside)
+            os.read(is_inside, 1)
+            for name in () if any(own.values()) else own:
+                ranges = map(str.split, Path("/proc/self", name).read_text().splitlines())
+                (folder / name).write_text("".join(f"{first} {first} {size}\n" for first, _, size in ranges))
+        os._exit(0)
+    try:
+        linux.unshare(linux.NEWUSER)
+    finally:
+        os.close(is_inside)
+        os.close(tell_inside)
+        os.waitpid(helper, 0)
+    if not (folder / "gid_map").read_text():
+        (folder / "setgroups").write_text("deny")
+    for name, number in own.items():
+        if not (folder / name).read_text():
+            (folder / name).write_text(f"0 {number} 1")
+
+
 class Sandbox:
     """Works in the current folder, after `isolate`."""
 
@@ -110,7 +138,8 @@ class Sandbox:
         self._changes: dict[str, dict[str, Path]] = {}
         """For each node, the folders that get its changes, by the paths at which it sees them."""
         self._machine: Machine
-        """The one that is being built."""
+        self._splits: Splits
+        """The machine that is being built, and its split folders."""
         self.filter: Sequence[int] = ()
 
     def find_data(self, name: str) -> Path:
@@ -122,6 +151,7 @@ class Sandbox:
         data = self.find_data(machine.name)
         data.mkdir(parents=True)
         self._machine, self._changes[machine.name] = machine, {machine.data: data} if machine.data else {}
+        self._splits = Splits(has_root=machine.has_root)
         linux.mount("tmpfs", str(data), "tmpfs", options=f"size={machine.data_mb}m,mode=755")
         devices = data.with_name("dev")
         devices.mkdir()
@@ -145,6 +175,7 @@ class Sandbox:
             machine.name == CONTROLLER,
             machine.go_mode,
             machine.has_root,
+            self._splits,
         )
 
     def copy_changes(self, machine: Machine, folder: Path) -> None:
@@ -152,11 +183,9 @@ class Sandbox:
         folder.mkdir(parents=True)
         given = {*machine.files, *SYSFS, MTAB, *(each.target for each in machine.mounts)}
         for target, changes in self._changes[machine.name].items():
-            for below, _, names in os.walk(changes):
-                for source in (Path(below, name) for name in names):
-                    path = os.path.join(target, source.relative_to(changes))
-                    if path not in given and stat.S_ISREG(source.lstat().st_mode):
-                        _copy_with_holes(source, folder / path.lstrip("/"))
+            for source in _list_files(changes):
+                if (path := os.path.join(target, source.relative_to(changes))) not in given:
+                    _copy_with_holes(source, folder / path.lstrip("/"))
 
     def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
         """Returns the id of a new process that has just called exec. If it has ended instead, also returns its status.
@@ -221,22 +250,25 @@ class Sandbox:
         (folder := Path.cwd() / "mounts" / str(next(self._numbers))).mkdir(parents=True)
         return folder
 
-    def _show_folder(self, mount: Mount, shown: Path) -> None:
-        """Prefers an overlay, because a bind mount would let nodes use the host's sockets and named pipes."""
+    def _show_folder(self, mount: Mount, shown: Path, *, is_in_split: bool = False) -> None:
+        """Prefers an overlay, because a bind mount would let nodes use the host's sockets and named pipes.
+
+        `is_in_split` says that the folder above is split, and that the host has both on one mount.
+        """
         try:
             _mount_overlay(
                 mount.sources, shown, changes=(changes := self._make_folder()), work=self._make_folder()
             )
             self._changes[self._machine.name][mount.target] = changes
+            if is_in_split:
+                self._splits.add_part(shown)
         except OSError:
             if mount.target == "/etc":  # nodes replace some of its files
                 for source in reversed(mount.sources):
                     with suppress(shutil.Error):  # some files are only for root
                         shutil.copytree(source, shown, symlinks=True, dirs_exist_ok=True)
-            elif any(map(_has_mounts_below, mount.sources)):  # such a folder cannot be a layer
-                for name in sorted({name for each in mount.sources for name in os.listdir(each)}):
-                    with suppress(FileNotFoundError, PermissionError):
-                        self._show_entry(mount, name, shown / name)
+            elif below := {path for each in mount.sources for path in _list_mounts_below(each)}:
+                self._split(mount, shown, below, is_in_split=is_in_split)  # such a folder cannot be a layer
             elif len(mount.sources) == 1 and mount.target != "/":  # nor can some file systems, such as FAT
                 linux.bind_read_only(mount.sources[0], str(shown))
                 return
@@ -244,28 +276,64 @@ class Sandbox:
                 raise
         if not (self._machine.has_root or os.access(mount.sources[-1], os.W_OK)):
             shown.chmod(READ_ONLY)  # unlike its content, this folder belongs to the caller
+        if (options := self._find_options(mount.sources[-1])) and os.path.ismount(shown):
+            linux.restrict_mount(str(shown), options)
 
-    def _show_entry(self, parent: Mount, name: str, shown: Path) -> None:
-        """Shows a link, a file or a folder, and nothing else."""
-        paths = [f"{each}/{name}" for each in parent.sources]
-        first = next(filter(os.path.lexists, paths), "")
-        if os.path.islink(first):
-            shown.symlink_to(os.readlink(first))
-        elif os.path.isfile(first):
-            shown.touch()
-            linux.bind_read_only(first, str(shown))
-        elif os.path.isdir(first):
-            shown.mkdir()
-            self._show_folder(Mount(f"{parent.target}/{name}", (*filter(os.path.isdir, paths),)), shown)
+    def _split(self, mount: Mount, shown: Path, mounts_below: set[str], *, is_in_split: bool) -> None:
+        """Shows each link, file and subfolder on its own, and nothing else (splits.py)."""
+        if not is_in_split:
+            linux.mount("tmpfs", str(shown), "tmpfs", options="mode=755")
+            self._changes[self._machine.name][mount.target] = shown
+        self._splits.add_folder(shown)
+        names = set[str]()
+        for source in mount.sources:
+            with suppress(
+                PermissionError
+            ):  # the caller may only pass through, as in the home of another user
+                names |= {*os.listdir(source)}
+        names |= {each.partition("/")[0] for each in mounts_below}
+        for name in sorted(names):
+            paths, entry = [f"{each}/{name}" for each in mount.sources], shown / name
+            first = next(filter(os.path.lexists, paths), "")
+            with suppress(FileNotFoundError, PermissionError):
+                if os.path.islink(first):
+                    entry.symlink_to(os.readlink(first))
+                elif os.path.isfile(first):
+                    entry.touch()
+                    linux.bind_read_only(first, str(entry))
+                    if not self._find_options(first) & os.ST_RDONLY:
+                        self._splits.add_part(entry)
+                elif os.path.isdir(first):
+                    entry.mkdir()
+                    inner = Mount(f"{mount.target}/{name}", (*filter(os.path.isdir, paths),))
+                    self._show_folder(inner, entry, is_in_split=name not in mounts_below)
+
+    def _find_options(self, source: str) -> int:
+        """Returns the options of the host's mount that the node keeps."""
+        if not self._machine.keeps_mount_options:
+            return 0
+        return os.statvfs(source).f_flag & ~os.statvfs("/").f_flag & (os.ST_RDONLY | os.ST_NOEXEC)
 
 
 def _mount_overlay(layers: Sequence[str], target: Path, *, changes: Path, work: Path) -> None:
     def escape(path: object) -> str:
         return "".join(f"\\{each}" if each in "\\:," else each for each in str(path))
 
-    lower = ":".join(map(escape, layers))
-    options = f"lowerdir={lower},upperdir={escape(changes)},workdir={escape(work)},userxattr"
+    # All options must fit into one page, however long the path of the current folder is.
+    lower, upper = ":".join(map(escape, layers)), os.path.relpath(changes)
+    options = f"lowerdir={lower},upperdir={upper},workdir={os.path.relpath(work)},userxattr"
     linux.mount("overlay", str(target), "overlay", options=options)
+
+
+def _list_files(folder: Path) -> Iterator[Path]:
+    """Yields the regular files below a folder, except those of other mounts."""
+    device = folder.stat().st_dev
+    for path in folder.iterdir():
+        if (status := path.lstat()).st_dev == device:
+            if stat.S_ISDIR(status.st_mode):
+                yield from _list_files(path)
+            elif stat.S_ISREG(status.st_mode):
+                yield path
 
 
 def _copy_with_holes(source: Path, target: Path) -> None:
@@ -278,10 +346,11 @@ def _copy_with_holes(source: Path, target: Path) -> None:
         new.truncate(source.stat().st_size)
 
 
-def _has_mounts_below(folder: str) -> bool:
-    escaped = re.sub(r"[ \t\n\\]", lambda found: f"\\{ord(found[0]):03o}", os.path.realpath(folder))
-    mounts = linux.read_proc(os.getpid(), "mounts").splitlines()
-    return any(each.split(" ")[1].startswith(f"{escaped}/") for each in mounts)
+def _list_mounts_below(folder: str) -> list[str]:
+    """Returns the mount points below a folder, relative to it."""
+    top, lines = f"{os.path.realpath(folder)}/", linux.read_proc(os.getpid(), "mounts").split("\n")[:-1]
+    paths = (re.sub(r"\\(\d{3})", lambda found: chr(int(found[1], 8)), each.split(" ")[1]) for each in lines)
+    return [each.removeprefix(top) for each in paths if each.startswith(top)]
 
 
 def _become_machine(machine: Machine, binds: list[tuple[str, str]]) -> None:

@@ -31,6 +31,7 @@ from xxhash import xxh3_64_intdigest
 from sunder.history.capture import Capture
 from sunder.lockstep.protocol import GoMode
 from sunder.lockstep.supervisor.clock import BOOT_NS, MS, NEVER, Clock
+from sunder.lockstep.supervisor.splits import Splits
 from sunder.lockstep.supervisor.trace import Trace
 from sunder.lockstep.supervisor.tracee import (
     RESTART_UNLESS_HANDLED,
@@ -74,6 +75,7 @@ class Node:
     is_controller: bool
     go_mode: GoMode
     has_root: bool
+    splits: Splits
     weather_ns: Sequence[int] = ()
     """Equally likely delays of its syncs, and of its messages to other nodes that have weather."""
     processes: list[Process] = field(default_factory=list["Process"])

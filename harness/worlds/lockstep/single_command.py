@@ -158,7 +158,13 @@ def _describe_machine() -> Machine:
     # Tests bring their own DNS servers.
     files[NSSWITCH] = files[NSSWITCH].replace(b"hosts: files", b"hosts: files dns")
     return Machine(
-        name=NODE, address=ADDRESS, mounts=(*mounts,), links=links, files=files, has_root=os.geteuid() == 0
+        name=NODE,
+        address=ADDRESS,
+        mounts=(*mounts,),
+        links=links,
+        files=files,
+        has_root=os.geteuid() == 0,
+        keeps_mount_options=True,
     )
 
 

@@ -1,0 +1,106 @@
+"""Lets a node change a folder of the host that has a mount below it, such as a project with a volume inside.
+
+Without root, the kernel refuses an overlay of such a folder. So the sandbox *splits* it: it makes a folder in memory, and
+mounts each entry there on its own. Such a mount is a *part*. A file is a read-only part, and a subfolder is an overlay.
+
+The host has no mounts at these places, so programs must not notice them. A part is replaced by a copy just before a
+program changes it in a way that a mount forbids. A rename between two parts is a copy too.
+"""
+
+import os
+import shutil
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from sunder.lockstep.supervisor import linux
+from sunder.machine.syscalls import Call
+
+Key = tuple[int, int]
+"""The real device and inode of a file."""
+NoticeCopy = Callable[[Key, Key], None]
+
+COPY = ".lockstep-copy"
+
+
+class Splits:
+    """The split folders of one node."""
+
+    def __init__(self, *, has_root: bool) -> None:
+        self._has_root = has_root
+        self.parts: dict[Key, list[tuple[int, str]]] = {}
+        """Each part with its open folder, as the supervisor sees that, and its name. Hard links have several."""
+        self._folders: dict[Key, int] = {}
+        self._volumes: dict[int, int] = {}
+        """The device of a split folder, for itself and for each of its overlays. On the host, they are one mount."""
+
+    def add_folder(self, folder: Path) -> None:
+        device, _ = key = _read_key(folder)
+        self._folders[key], self._volumes[device] = os.open(folder, os.O_PATH), device
+
+    def add_part(self, part: Path) -> None:
+        key, parent = _read_key(part), _read_key(part.parent)
+        self.parts.setdefault(key, []).append((self._folders[parent], part.name))
+        if part.is_dir():
+            self._volumes[key[0]] = parent[0]
+
+    def is_one_mount(self, one: Key, other: Key) -> bool:
+        """Whether two folders are on the same mount of the host, and that mount is split."""
+        return self._volumes.get(one[0], -1) == self._volumes.get(other[0])
+
+    def is_split(self, key: Key) -> bool:
+        return key in self._folders
+
+    def replace(self, key: Key, notice: NoticeCopy) -> None:
+        """Replaces a part by a copy. Raises OSError."""
+        for folder, name in self.parts.pop(key):
+            part, copy = _name(folder, name), _name(folder, COPY)
+            try:
+                self._copy(part, copy, notice)
+                linux.unmount(str(part))
+                copy.rename(part)  # this also removes the node's mount
+            finally:
+                _remove(copy)
+
+    def move(self, source: int, old: str, target: int, new: str, flags: int, notice: NoticeCopy) -> None:
+        """Does what `renameat2` does, between two open folders on different parts. Raises OSError."""
+        try:
+            self._copy(_name(source, old), _name(target, COPY), notice)
+            linux.call(Call.renameat2, target, COPY, target, new, flags)
+        finally:
+            _remove(_name(target, COPY))
+        _remove(_name(source, old))
+
+    def _copy(self, source: Path, target: Path, notice: NoticeCopy) -> None:
+        status = source.lstat()
+        if stat.S_ISDIR(status.st_mode):
+            target.mkdir()
+            for name in sorted(os.listdir(source)):
+                self._copy(source / name, target / name, notice)
+        elif stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+            shutil.copyfile(source, target, follow_symlinks=False)
+        else:
+            os.mknod(target, status.st_mode)
+        shutil.copystat(source, target, follow_symlinks=False)
+        if status.st_uid and not (self._has_root or target.is_symlink()):
+            # The copy belongs to the caller, who must keep the rights of a stranger.
+            target.chmod(status.st_mode & ~stat.S_IRWXU | (status.st_mode & stat.S_IRWXO) << 6)
+        notice((status.st_dev, status.st_ino), _read_key(target))
+
+
+def _name(folder: int, name: str) -> Path:
+    return Path(f"/proc/self/fd/{folder}", name)
+
+
+def _read_key(path: Path) -> Key:
+    status = path.lstat()
+    return status.st_dev, status.st_ino
+
+
+def _remove(path: Path) -> None:
+    with suppress(FileNotFoundError):
+        if stat.S_ISDIR(path.lstat().st_mode):
+            shutil.rmtree(path)
+        else:
+            path.unlink()
