@@ -57,8 +57,11 @@ Weak spots
 * The cookie of a rename in inotify, and the CPU times in a SIGCHLD, come from the real kernel.
 * O_DIRECT needs no alignment.
 * An unreadable sector does not affect a mapped file.
+* Reads, and writes through a mapping, change no time of a file.
 * A machine has only one real user. So permissions are checked only without `Machine.has_root`, and only for that user.
 * A folder of the host gets a new inode when it is first renamed. A process that is inside stays in the old one.
+* Beside a mount of the host, the first change of a file makes a copy, and so does a rename into another folder
+  (supervisor/splits.py). A descriptor that was open before still has the old file.
 """
 
 from sunder.lockstep.host import find_cache, mount_machine

@@ -121,12 +121,12 @@ class Files:
         if not flags & (os.O_CREAT | os.O_TRUNC):
             source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
             self.opened[thread.node][source] = None
-            return None
+            return _execute_change(thread) if flags & os.O_ACCMODE else None
         old = _find_key(thread.node, path)
         if old and flags & os.O_TRUNC and not flags & os.O_EXCL:
             self._capture_truncation(thread, path, 0)
             self._resize(thread, old, 0)
-        if (result := thread.execute()) >= 0 and (flags & os.O_TRUNC or not old):
+        if (result := _execute_change(thread)) >= 0 and (flags & os.O_TRUNC or not old):
             descriptor = self._descriptors.find(thread, result)
             if not old:  # the path may end in a link, whose target is the new name
                 self._notice_names(thread.node, [_find_place(thread.node, descriptor.path or path)])
@@ -260,13 +260,13 @@ class Files:
             _opening(thread.node, there, os.O_PATH) as target,
         ):
             if linux.find_mount(source) != linux.find_mount(target):
-                if _is_in_one_split(node, old, new):
+                if is_one_mount := _is_one_mount(node, old, new):
                     if flags & RENAME_EXCHANGE or (moved and node.splits.is_split(moved)):
                         raise Missing("such a rename beside a mount", errno.EXDEV, "cross-device link")
                     notice = partial(self._metadata.notice_copy, node)
                     node.splits.move(source, name, target, new_name, flags, notice)
                     return 0
-                if thread.node.is_controller or self._regular.outputs.machines[thread.node].data:
+                if is_one_mount is False or node.is_controller or self._regular.outputs.machines[node].data:
                     return -errno.EXDEV  # as between the volumes of a container
                 raise Missing("a rename between two top folders", errno.EXDEV, "cross-device link")
             _copy_up(source, name)
@@ -285,7 +285,7 @@ class Files:
             event = self._capture_naming(thread, "link", origin, path)
         if not (failed := self._change_names(thread, path)) and event:
             event.done_ns = event.at_ns
-        if failed == -errno.EXDEV and _is_in_one_split(thread.node, origin, path):
+        if failed == -errno.EXDEV and _is_one_mount(thread.node, origin, path):
             raise Missing("a hard link between two folders beside a mount", errno.EXDEV, "cross-device link")
         return failed
 
@@ -300,7 +300,7 @@ class Files:
         node = thread.node
         places = [_find_place(node, path) for path in paths]
         keys = [_find_key(node, path, os.O_NOFOLLOW) for path in paths]
-        if (result := thread.execute()) >= 0:
+        if (result := _execute_change(thread)) >= 0:
             self._notice_names(node, places)
             for key in filter(None, [*keys, _find_key(node, paths[-1], os.O_NOFOLLOW)]):
                 self._metadata.touch_status(node, key)
@@ -442,7 +442,7 @@ class Files:
 
     def fchmodat(self, thread: Thread, folder: int, name: Address) -> int:
         key = self._find_key_at(thread, folder, name, 0)
-        if not (failed := thread.execute()) and key:
+        if not (failed := _execute_change(thread)) and key:
             self._metadata.touch_status(thread.node, key)
         return failed
 
@@ -488,7 +488,7 @@ class Files:
         )
 
     def _set_times(self, thread: Thread, key: Key | None, times: Times) -> int:
-        if (failed := thread.execute()) or key is None:
+        if (failed := _execute_change(thread)) or key is None:
             return failed
         known = self._metadata.touch_status(thread.node, key)
         known.accessed_ns, known.modified_ns = (
@@ -539,9 +539,9 @@ class Files:
         return _find_key(thread.node, path, flags)
 
 
-def _is_in_one_split(node: Node, old: str, new: str) -> bool:
+def _is_one_mount(node: Node, old: str, new: str) -> bool | None:
     source, target = (_find_place(node, each)[0] for each in (old, new))
-    return bool(source and target and node.splits.is_one_mount(source, target))
+    return node.splits.is_one_mount(source, target) if source and target else None
 
 
 def _check_device(node: Node, path: str) -> None:
@@ -555,6 +555,15 @@ def _check_device(node: Node, path: str) -> None:
     if Path(path).is_char_device() or Path(path).is_block_device():
         is_terminal = re.match(r"/dev/(ptmx|pts/|tty|console)", path)
         raise Missing(f"the {'terminal' if is_terminal else 'device'} {path}", errno.ENOENT, path)
+
+
+def _execute_change(thread: Thread) -> int:
+    """An overlay cannot copy a file whose owner is unknown in the namespace. Unless the caller is root, only its own ids are known."""
+    if (result := thread.execute()) == -errno.EOVERFLOW:
+        raise Missing(
+            "a change to a file of another user or group (work in a copy of your own)", errno.EOVERFLOW
+        )
+    return result
 
 
 def _execute_xattr(thread: Thread) -> int:

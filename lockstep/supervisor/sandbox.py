@@ -307,6 +307,8 @@ class Sandbox:
                     entry.mkdir()
                     inner = Mount(f"{mount.target}/{name}", (*filter(os.path.isdir, paths),))
                     self._show_folder(inner, entry, is_in_split=name not in mounts_below)
+                    if name in mounts_below:
+                        self._splits.add_volume(entry)
 
     def _find_options(self, source: str) -> int:
         """Returns the options of the host's mount that the node keeps."""

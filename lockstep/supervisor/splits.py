@@ -33,7 +33,7 @@ class Splits:
         """Each part with its open folder, as the supervisor sees that, and its name. Hard links have several."""
         self._folders: dict[Key, int] = {}
         self._volumes: dict[int, int] = {}
-        """The device of a split folder, for itself and for each of its overlays. On the host, they are one mount."""
+        """For each device, a number of its mount on the host. A split folder and its overlays have the same one."""
 
     def add_folder(self, folder: Path) -> None:
         device, _ = key = _read_key(folder)
@@ -45,9 +45,15 @@ class Splits:
         if part.is_dir():
             self._volumes[key[0]] = parent[0]
 
-    def is_one_mount(self, one: Key, other: Key) -> bool:
-        """Whether two folders are on the same mount of the host, and that mount is split."""
-        return self._volumes.get(one[0], -1) == self._volumes.get(other[0])
+    def add_volume(self, folder: Path) -> None:
+        """Notes a mount that the host has too."""
+        device, _ = _read_key(folder)
+        self._volumes[device] = device
+
+    def is_one_mount(self, one: Key, other: Key) -> bool | None:
+        """Whether two folders are on the same mount of the host. Returns None unless both are below split folders."""
+        volumes = {self._volumes.get(device) for device, _ in (one, other)}
+        return None if None in volumes else len(volumes) == 1
 
     def is_split(self, key: Key) -> bool:
         return key in self._folders
