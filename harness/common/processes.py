@@ -3,6 +3,7 @@ their parent).
 """
 
 import contextlib
+import math
 import os
 import signal
 import sys
@@ -13,6 +14,7 @@ from collections.abc import Callable, Generator, Mapping
 from pathlib import Path
 from typing import Any
 
+from sunder.harness.common import cgroups
 from sunder.history.compiled import unwrapped_signals
 
 PARENT_VARIABLE = "SUNDER_PARENT"
@@ -76,6 +78,11 @@ def has_proc() -> bool:
     return os.path.exists("/proc/self/stat")
 
 
+def is_in_container() -> bool:
+    """Whether this process runs in a container of Docker or Podman."""
+    return os.path.exists("/.dockerenv") or os.path.exists("/run/.containerenv")
+
+
 def act_for(process: str) -> None:
     """Makes another process the owner of everything that this one creates. That process removes what dead ones have left."""
     _principal[:] = [process]
@@ -133,8 +140,17 @@ def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def count_cores() -> int:
-    """Returns how many cores this process may use."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    """Returns how many cores this process can keep busy: those of its affinity, or fewer if its container has a quota."""
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return math.ceil(min(cores, cgroups.read_cpu_quota()))
+
+
+def count_fitting(megabytes: int) -> int:
+    """Returns how many processes of this size fit into the memory of this machine or container, but at least 1."""
+    limit, _ = cgroups.read_memory_bytes()
+    return max(
+        1, int(min(limit, os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))) // (megabytes << 20)
+    )
 
 
 def signal_at_parent_exit(number: signal.Signals) -> None:

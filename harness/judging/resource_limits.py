@@ -6,13 +6,14 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
 from sunder.checkers.search import patience
 from sunder.checkers.verdict import OverBudget
+from sunder.harness.common import cgroups
 from sunder.history.compiled import unwrapped_signals
 
 MEMORY_SHARE = 0.75
@@ -41,11 +42,7 @@ def _read_memory_amount(file: str, name: str) -> int | None:
 def free_bytes() -> int | None:
     """Returns the free memory of this machine or container. Returns None if the system does not report it."""
     available = _read_memory_amount("/proc/meminfo", "MemAvailable")
-    amounts = [] if available is None else [available]
-    group = Path("/sys/fs/cgroup")
-    with suppress(OSError, ValueError):  # without a limit, the file contains `max`
-        amounts.append(int((group / "memory.max").read_text()) - int((group / "memory.current").read_text()))
-    return max(min(amounts), 0) if amounts else None
+    return None if available is None else int(min(available, cgroups.read_memory_bytes()[1]))
 
 
 class TimeIsUp(KeyboardInterrupt):

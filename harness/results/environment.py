@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from sunder.harness.common.building import make_environment
+from sunder.harness.common.processes import count_cores
 from sunder.harness.config import plugins
 from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS
@@ -65,7 +66,7 @@ def describe(system: str = "") -> dict[str, Any]:
         "python": platform.python_version(),
         "implementation": platform.python_implementation(),
         "platform": platform.platform(),
-        "processors": os.cpu_count(),
+        "processors": count_cores(),
         "hash_seed": os.environ.get("PYTHONHASHSEED", "random"),
         "versions": versions(),
         "revision": revision(),

@@ -29,6 +29,8 @@ from sunder.lockstep import End, Hang, Inspection
 
 SEED_MAX = 2**63 - 1
 TIMEOUT = "10m"
+MEMORY_MB = 250
+"""What a seed may need, with its supervisor."""
 KEPT_MAX = 10
 """So many failing seeds keep their files, and are listed."""
 
@@ -77,7 +79,8 @@ def exec_(
     except ValueError as problem:
         raise UsageError(f"--date cannot be {date!r}: {problem}") from None
     start = single_command.plan(words, date, positive_seconds("--timeout", timeout))
-    attempts = Attempts(start, range(seed, seed + seeds), workers or processes.count_cores())
+    workers = workers or min(processes.count_cores(), processes.count_fitting(MEMORY_MB))
+    attempts = Attempts(start, range(seed, seed + seeds), workers)
     session = debuggers.plan_session(script, listen, debugger)
     is_live = bool(debug or script or listen or debugger or (process and not stacks))
     request = _plan_stop(attempts, session, process, is_live=is_live, stacks=stacks)

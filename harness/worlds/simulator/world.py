@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
@@ -11,6 +10,7 @@ from pathlib import Path
 from msgspec import structs
 
 from sunder.checkers.registry import CHECKERS
+from sunder.harness.common.processes import count_fitting
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.live_judging import is_judged_live
 from sunder.harness.core.spec.test import Test
@@ -21,6 +21,9 @@ from sunder.history.history import History
 from sunder.nemeses.fault import FAMILIES
 from sunder.nemeses.schedule import Schedule, reseeded
 from sunder.store.runtime import Runtime
+
+MEMORY_MB = 250
+"""What a worker may need for its runs."""
 
 SHORT_RECOVERY_SECONDS = 5.0
 """How long an abridged run waits for the nodes to recover."""
@@ -83,7 +86,7 @@ class Simulator(World):
 
     @classmethod
     def runs_max(cls) -> int:
-        return sys.maxsize
+        return count_fitting(MEMORY_MB)
 
     @classmethod
     def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
