@@ -17,6 +17,8 @@ from mmap import mmap
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from sunder.history.user_folders import find_user_folder
+
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -190,10 +192,9 @@ def _cache_directory() -> Path | None:
     code = hashlib.blake2b(os.fsencode(top), digest_size=8)
     for file in sorted(file for pattern in KERNEL_SOURCES for file in top.glob(pattern)):
         code.update(file.name.encode() + file.read_bytes())
-    home = os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache")
     configured = os.environ.get("NUMBA_CACHE_DIR")
     return prepare_folder(
-        Path(configured) if configured else Path(home) / "sunder", f"kernels-{code.hexdigest()}"
+        Path(configured) if configured else find_user_folder("XDG_CACHE_HOME"), f"kernels-{code.hexdigest()}"
     )
 
 

@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from sunder.history.user_folders import find_user_folder
 from sunder.lockstep.protocol import Mount
 
 OWN = ("dev", "proc", "run", "sys", "tmp", "var", "lost+found")
@@ -12,7 +13,7 @@ OWN = ("dev", "proc", "run", "sys", "tmp", "var", "lost+found")
 
 def find_cache() -> Path:
     """Returns the folder for what lockstep keeps between runs. It may not exist yet."""
-    return Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "sunder", "lockstep")
+    return find_user_folder("XDG_CACHE_HOME") / "lockstep"
 
 
 def mount_machine(folders: Iterable[Path] = (), layer: str = "") -> tuple[list[Mount], dict[str, str]]:

@@ -25,7 +25,7 @@ class Bigtable(Service):
     install = "run `go install cloud.google.com/go/bigtable/cmd/emulator@latest`"
 
     def emulator_folder(self):
-        default = Path(os.environ.get("GOPATH") or Path.home() / "go") / "bin"
+        default = Path(os.environ.get("GOPATH") or os.path.expanduser("~/go")) / "bin"
         folder = Path(os.environ.get("GOBIN") or default)
         return folder if (folder / "emulator").exists() else None
 

@@ -9,6 +9,8 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 
+from sunder.history.user_folders import find_user_folder
+
 CLIENT_FOLDER = "sunder-client"
 """Has the source of a client program. Commits that are older than the test borrow its files."""
 
@@ -43,5 +45,4 @@ def is_trusted(file: Path) -> bool:
 
 
 def _find_record(file: Path) -> Path:
-    home = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
-    return Path(home, "sunder", "trusted", sha256(bytes(file)).hexdigest())
+    return find_user_folder("XDG_STATE_HOME") / "trusted" / sha256(bytes(file)).hexdigest()

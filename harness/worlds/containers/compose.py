@@ -50,7 +50,7 @@ class Project(msgspec.Struct, frozen=True, kw_only=True):
 
 def find_program() -> Path:
     """Returns the path of Docker Compose. Raises UsageError if it is not installed."""
-    own = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker") / "cli-plugins"
+    own = Path(os.environ.get("DOCKER_CONFIG") or os.path.expanduser("~/.docker")) / "cli-plugins"
     for folder in (str(own), *PLUGIN_FOLDERS, None):
         if (found := shutil.which("docker-compose", path=folder)) and (folder or _is_recent(found)):
             return Path(found)
