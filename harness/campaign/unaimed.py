@@ -117,9 +117,10 @@ def _simulate_time(
                 return found
     except (UsageError, MachineProblem) as problem:
         reason = str(problem)
-    tell(
-        f"all jobs run {test.world.where}, which is much slower, because none can run {world.where}: {reason}"
-    )
+    if not test.world.why_unavailable():  # otherwise, no job runs at all
+        tell(
+            f"all jobs run {test.world.where}, which is much slower, because none can run {world.where}: {reason}"
+        )
     return []
 
 

@@ -151,6 +151,8 @@ def campaign(
             prepare(plugins.system_in(str(client)))
         budget.tell("preparing: a smoke test, and the list of jobs")
         plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
+        if not (dry_run or cluster):
+            check_worlds(plan)
         plan = replace(
             plan,
             workers=workers or plan.workers,
@@ -268,6 +270,20 @@ def load(name: str, budget: Budget, *, builds: bool) -> None:
         raise UsageError(
             f"the budget was spent before {name} was ready, so nothing was tested: raise the budget"
         ) from None
+
+
+def check_worlds(plan: config.Plan) -> None:
+    """Raises MachineProblem if this machine cannot run a world of the plan, because all its jobs would fail alike.
+
+    If sunder has fallen back to that world, the message begins with the world that it would have preferred.
+    """
+    for name in dict.fromkeys(each.world for each in plan.configurations):
+        if WORLDS[name].why_unavailable():
+            preferred = [each for each in WORLDS.values() if plan.shares and each.confirmed_in == name]
+            reasons = ((each.where, each.why_unavailable()) for each in (*preferred, WORLDS[name]))
+            raise MachineProblem(
+                " ".join(f"No job can run {where}: {why.rstrip('.')}." for where, why in reasons if why)
+            )
 
 
 def choose_repository(plan: config.Plan, named: Repository | None, *, builds_here: bool) -> Repository | None:

@@ -6,12 +6,17 @@ import click
 
 from sunder.harness.cli.options import option
 from sunder.harness.common import exits, screen
+from sunder.harness.common.errors import MachineProblem
 from sunder.harness.config.configuration import must_exist
 from sunder.harness.config.objects import make_world
+from sunder.harness.config.project.database import read_defaults
+from sunder.harness.config.project.file import read_project
+from sunder.harness.config.project.place import find_file
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.image import build_node_image
+from sunder.harness.worlds.containers.world import Docker
 from sunder.nemeses.fault import DISRUPTIONS
 
 
@@ -21,19 +26,32 @@ from sunder.nemeses.fault import DISRUPTIONS
 def doctor(world: str | None, hosts: Path | None) -> int:
     """Show which faults work on this machine.
 
-    For each fault that does not work, it says what to do.
+    For each fault that does not work, it says what to do. It fails if the world of sunder.yaml cannot run at all, or
+    the one that you name.
 
     \b
         sunder doctor
         sunder doctor --world docker
         sunder doctor --world ssh --hosts hosts.yaml
     """
-    if world is not None:
-        must_exist("world", world)
-    exact = [] if world else [name for name in WORLDS if WORLDS[name].confirmed_in]
-    for name in [world] if world else ["sim", "docker", *exact, *(["ssh"] if hosts else [])]:
-        show(name, make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose())
+    needed = world or ("ssh" if hosts else _find_usual_world())
+    must_exist("world", needed)
+    exact = [name for name in WORLDS if WORLDS[name].confirmed_in]
+    refusals: dict[str, str] = {}
+    for name in [world] if world else dict.fromkeys(["sim", "docker", *exact, needed]):
+        found = make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose()
+        show(name, found)
+        refusals[name] = found.explain_refusal()
+    if reason := refusals[needed]:
+        raise MachineProblem(f"No test can run {WORLDS[needed].where} here: {reason}")
     return exits.VALID
+
+
+def _find_usual_world() -> str:
+    """Returns the world of a plain `sunder run` in this folder. Runs nothing of the project."""
+    if (file := find_file()) is None:
+        return Settings().world
+    return read_defaults(read_project(file)).get("world", Docker.name)
 
 
 def show(world: str, found: Diagnosis) -> None:

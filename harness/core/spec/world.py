@@ -304,3 +304,10 @@ class Diagnosis(msgspec.Struct, frozen=True):
     supports: dict[str, Support]
     checks: tuple[Check, ...]
     """The requirements that were checked. For hosts, there is one check for each host."""
+
+    def explain_refusal(self) -> str:
+        """Says why the world cannot run at all, and what to do. Returns "" if it can run."""
+        if any(each.mechanism for each in self.supports.values()):
+            return ""
+        cures = (f"{each.found}: {each.advice}" for each in self.checks if each.advice)
+        return next(cures, "") or next(each.remedy for each in self.supports.values())

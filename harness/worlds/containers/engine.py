@@ -18,7 +18,7 @@ import urllib3.exceptions
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.processes import unique_id
+from sunder.harness.common.processes import is_in_container, unique_id
 from sunder.harness.worlds.nodes.agents.guard import RESTORED
 from sunder.harness.worlds.nodes.program import HOME
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
@@ -127,12 +127,21 @@ def engine(answer_s: float = ANSWER_S) -> Engine:
                 probe.connect(host.removeprefix("unix://"))
         return cast("Any", docker).from_env(timeout=answer_s)
     except (OSError, docker.errors.DockerException) as trouble:
-        raise NoEngine(
-            f"No Docker engine answers at {host}: install one (apt-get install docker.io) and start it (systemctl start docker, "
-            "or dockerd as root), or use --world sim. Users other than root must be in the group docker."
-            if sys.platform == "linux"
-            else f"No Docker engine answers at {host}: start one, and name its socket in DOCKER_HOST (see `sunder docs macos`)."
-        ) from trouble
+        raise NoEngine(f"No Docker engine answers at {host}: {_advise(trouble)}.") from trouble
+
+
+def _advise(trouble: Exception) -> str:
+    """Says how to get an engine that answers."""
+    if sys.platform != "linux":
+        return "start one, and name its socket in DOCKER_HOST (see `sunder docs macos`)"
+    if isinstance(trouble, PermissionError):
+        return "this user may not use it. Run `sudo usermod -aG docker $USER`, and log in again"
+    if is_in_container():
+        return (
+            "start this container with `--privileged --volume /var/lib/docker`. In it, install one as root "
+            "(apt-get install docker.io), and start it (dockerd &)"
+        )
+    return "install one (sudo apt-get install docker.io), and start it (sudo systemctl start docker, or dockerd as root)"
 
 
 @contextmanager

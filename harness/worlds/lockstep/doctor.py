@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem
+from sunder.harness.common.processes import is_in_container
 from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.diagnosis import without
@@ -30,7 +30,6 @@ SETTINGS = {
     "kernel.apparmor_restrict_unprivileged_userns": ("1", "0"),
     "kernel.unprivileged_userns_clone": ("0", "1"),
     "user.max_user_namespaces": ("0", "10000"),
-    "kernel.yama.ptrace_scope": ("3", "1"),
 }
 """Settings of the kernel, each with a value that forbids lockstep and one that allows it. GitHub's runners have the first."""
 
@@ -38,14 +37,19 @@ IN_CONTAINER = "--security-opt seccomp=unconfined --security-opt systempaths=unc
 
 
 def advise() -> str:
-    """Says how to get the rights that lockstep needs."""
-    for name, (forbidding, allowing) in SETTINGS.items():
-        path = Path("/proc/sys", *name.split("."))
-        if path.exists() and path.read_text().strip() == forbidding:
-            return f"run `sudo sysctl -w {name}={allowing}`"
-    if os.path.exists("/.dockerenv") or os.path.exists("/run/.containerenv"):
-        return f"start this container with `{IN_CONTAINER}`"
-    return f"allow user namespaces and ptrace for this user, or {OTHER_WORLDS}"
+    """Says how to get the rights that lockstep needs. A container and its host may both be in the way."""
+    if _read_setting("kernel.yama.ptrace_scope") == "3":  # this value lasts until the next boot
+        return "set kernel.yama.ptrace_scope=1 in /etc/sysctl.conf, and restart the machine"
+    changes = [f"{name}={good}" for name, (bad, good) in SETTINGS.items() if _read_setting(name) == bad]
+    steps = [f"run `sudo sysctl -w {' '.join(changes)}`"] if changes else []
+    if is_in_container():
+        steps = [*(f"{each} on the host" for each in steps), f"start this container with `{IN_CONTAINER}`"]
+    return ", and ".join(steps) or "allow user namespaces and ptrace for this user"
+
+
+def _read_setting(name: str) -> str:
+    path = Path("/proc/sys", *name.split("."))
+    return path.read_text().strip() if path.exists() else ""
 
 
 def explain_obstacle(obstacle: str) -> str:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from sunder.harness.common.options import option
+from sunder.harness.common.processes import count_fitting
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import RunningWorld
@@ -112,13 +112,11 @@ class Lockstep(ContainerWorld):
     def why_unavailable(cls) -> str:
         from sunder.harness.worlds.lockstep import doctor
 
-        return next(
-            (each.found for each in doctor.examine().checks if each.what == doctor.RIGHTS and each.advice), ""
-        )
+        return doctor.examine().explain_refusal()
 
     @classmethod
     def runs_max(cls) -> int:
-        return max(1, (os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20) // MEMORY_MB)
+        return count_fitting(MEMORY_MB)
 
     def find_evidence(self, folder: Path) -> list[Path]:
         return [each for each in folder.glob(TRACE) if each.is_file() and not each.is_symlink()]

@@ -255,7 +255,7 @@ def test_a_world_without_an_engine_fails_without_a_clean_up(
 ) -> None:
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
     world = contained(("n1",), "none", tmp_path, code=stub_store(tmp_path))
-    with pytest.raises(NoEngine, match=r"^No Docker engine answers at unix://.*: install one"):
+    with pytest.raises(NoEngine, match=r"^No Docker engine answers at unix://.*: .*install one"):
         world.run(world.start())
 
 
