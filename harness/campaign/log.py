@@ -18,7 +18,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import notes
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
-from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_access
 from sunder.history.stored import without_gc
 
 FILE = "log.sqlite"
@@ -133,7 +133,11 @@ def _explaining(path: Path) -> Generator[None]:
         yield
     except sqlite3.OperationalError as problem:
         is_held = problem.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
-        remedy = "close the program that uses this file" if is_held else "free some disk space"
+        remedy = (
+            "close the program that uses this file"
+            if is_held
+            else advise_on_access(path, "free some disk space")
+        )
         raise NotWritten(f"cannot write {path} ({problem}): {remedy}") from None
     except (sqlite3.DatabaseError, zlib.error, msgspec.MsgspecError) as problem:
         raise UsageError(f"{path} is damaged, or from another release ({problem}): move it away") from None
@@ -155,9 +159,8 @@ def lock(folder: Path) -> Generator[None]:
         folder.mkdir(parents=True, exist_ok=True)
         file = (folder / ".lock").open("wb")
     except OSError as problem:
-        raise UsageError(
-            f"cannot write {folder}: {problem.strerror}: choose another folder with --runs"
-        ) from None
+        advice = advise_on_access(folder, "choose another folder with --runs")
+        raise UsageError(f"cannot write {folder}: {problem.strerror}: {advice}") from None
     with file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

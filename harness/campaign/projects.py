@@ -1,5 +1,7 @@
 """The two campaigns of `sunder.yaml`: `nightly` and `pull_request`. Each has the keys of a campaign file, and needs none."""
 
+import os
+import re
 from collections.abc import Callable
 from pathlib import Path
 from subprocess import CalledProcessError
@@ -7,6 +9,7 @@ from typing import Any
 
 from sunder.harness.campaign import config, notes, unaimed
 from sunder.harness.campaign.repository import Repository, git
+from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.project.file import ProjectFile
@@ -16,12 +19,20 @@ NIGHTLY, PULL_REQUEST = "nightly", "pull_request"
 NIGHTLY_SEEDS = "10 new"
 PULL_REQUEST_BUDGET, PULL_REQUEST_SEEDS = "10m", "2 new"
 
+SAFE_DIRECTORY = re.compile(r"git config --global --add safe\.directory .*")
+
 
 def find_repository(project: ProjectFile) -> Repository | None:
     """Returns the repository whose commits sunder can build, if there is one."""
     try:
         root = Path(git(project.folder, "rev-parse", "--show-toplevel", "HEAD").splitlines()[0]).resolve()
-    except (OSError, CalledProcessError):
+    except (OSError, CalledProcessError) as problem:
+        if isinstance(problem, CalledProcessError) and (
+            cure := SAFE_DIRECTORY.search(os.fsdecode(problem.stderr))
+        ):
+            screen.note(
+                f"git refuses this repository of another user, so sunder can test no other commit: run `{cure[0]}`"
+            )
         return None
     file, build = project.path.relative_to(root), project.content.build
     return Repository(root=root, build=build, folder=str(file.parent), project=str(file)) if build else None

@@ -1,6 +1,5 @@
 """The command line: finds the command, runs it, and turns every error into one sentence and an exit code."""
 
-import errno
 import os
 import sys
 import time
@@ -15,7 +14,7 @@ import click
 from sunder.harness.cli.options import load_named_plugins, with_plugins
 from sunder.harness.common import exits, processes, screen
 from sunder.harness.common.building import BuildFailed
-from sunder.harness.common.errors import MachineProblem, UsageError, refuse_unknown
+from sunder.harness.common.errors import MachineProblem, UsageError, explain_file_error, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history import compiled
@@ -147,9 +146,8 @@ def call(arguments: Sequence[str]) -> int:
     except RecursionError:
         return _complain("the input is nested too deeply to be read", exits.USAGE)
     except Exception as problem:
-        if isinstance(problem, OSError) and problem.errno in (errno.ENOSPC, errno.EDQUOT):
-            where = f" and {problem.filename} was not written" if problem.filename else ""
-            return _complain(f"the disk is full{where}: free some space and try again", exits.HARNESS_ERROR)
+        if isinstance(problem, OSError) and (sentence := explain_file_error(problem)):
+            return _complain(sentence, exits.HARNESS_ERROR)
         screen.lines(traceback.format_exc().rstrip(), sys.stderr)
         plugins = os.environ.get("SUNDER_PLUGINS", "").split(os.pathsep)
         files = [frame.filename for frame in traceback.extract_tb(problem.__traceback__)]

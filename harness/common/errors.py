@@ -1,6 +1,10 @@
 """Defines the exceptions for mistakes of users, and finds the name that a user probably meant."""
 
+import errno
+import os
+import shlex
 from collections.abc import Iterable
+from pathlib import Path
 
 from sunder.history.durations import duration_seconds
 
@@ -46,6 +50,35 @@ def describe_error(problem: Exception) -> str:
     if isinstance(problem, MachineProblem | NoProgress):
         return f"{type(problem).__name__}: {problem}"
     return "".join(traceback.format_exception(problem))
+
+
+def advise_on_access(path: Path, otherwise: str) -> str:
+    """Says how to get access to a file. If it lies in a folder of this user, but belongs to root, `sudo` has left it there."""
+    owners = {
+        each: each.lstat().st_uid
+        for each in (path.absolute(), *path.absolute().parents)
+        if os.path.lexists(each)
+    }
+    for each, owner in owners.items():
+        if owner == 0 != os.geteuid() == owners.get(each.parent) and not os.path.ismount(each):
+            return f"it belongs to root, so run `sudo chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(str(each))}`"
+    return otherwise
+
+
+def explain_file_error(problem: OSError) -> str:
+    """Returns a sentence if the cause is a limit of this machine, and not a bug. Otherwise, returns ""."""
+    name = os.fsdecode(problem.filename) if isinstance(problem.filename, str | bytes | Path) else ""
+    if problem.errno in (errno.ENOSPC, errno.EDQUOT):
+        return f"the disk is full{name and f' and {name} was not written'}: free some space and try again"
+    if str(problem.strerror).startswith("No usable temporary directory"):
+        return "there is no folder for temporary files: set TMPDIR to one that you can write"
+    cures = {
+        errno.EACCES: "give this user access to it, or work in a copy",
+        errno.EROFS: "mount it writable, or work in a copy",
+    }
+    if name and problem.errno in cures:
+        return f"cannot use {name}: {problem.strerror}: {advise_on_access(Path(name), cures[problem.errno])}"
+    return ""
 
 
 def identify_error(problem: BaseException) -> tuple[str, str]:

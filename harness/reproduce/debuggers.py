@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Literal
 
 from sunder.harness.common import processes, scratch, screen
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
 from sunder.machine.failpoints.functions import list_sections
 from sunder.machine.syscalls import Call
@@ -278,9 +278,10 @@ class Request:
     def arrive(self, stop: Stop) -> tuple[socket.socket, int] | None:
         wanted, self.has_arrived = self.wanted, True
         if stop.problem:
-            raise UsageError(
-                f"cannot write {self.folder}: {stop.problem}: free some space, or copy the run elsewhere"
+            advice = advise_on_access(
+                self.folder, "free some space, or copy the run to a folder that you can write"
             )
+            raise UsageError(f"cannot write {self.folder}: {stop.problem}: {advice}")
         if wanted.files:
             screen.out(str(self.folder / "files"))
         if not (self.is_live or wanted.cores):

@@ -22,7 +22,7 @@ import msgspec
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -265,7 +265,8 @@ def discard_folder(folder: Path) -> None:
 
 
 def _unwritable(folder: Path, problem: OSError) -> UsageError:
-    return UsageError(f"cannot write {folder}: {problem.strerror}: choose another folder with --runs")
+    advice = advise_on_access(folder, "choose another folder with --runs")
+    return UsageError(f"cannot write {folder}: {problem.strerror}: {advice}")
 
 
 def write_report(

@@ -6,6 +6,7 @@ import os
 import re
 import resource
 import select
+import shlex
 import shutil
 import stat
 import sys
@@ -124,7 +125,7 @@ def plan(words: Sequence[str], date: Date, timeout_seconds: float) -> Start:
     if found := find_wrong_system():
         raise UsageError(f"{doctor.explain_system(found)}: use another machine")
     if not (program := shutil.which(words[0])):
-        raise UsageError(f"{words[0]} is no program: check its name and your PATH")
+        raise UsageError(_explain_missing(words[0]))
     if inherited := next(filter(INHERITED.fullmatch, words), None):
         raise UsageError(
             f"the command cannot read {inherited} from your shell: write its content to a file first"
@@ -141,6 +142,14 @@ def plan(words: Sequence[str], date: Date, timeout_seconds: float) -> Start:
         is_piped=sys.stdin is not None and not os.path.isfile("/dev/stdin"),
         timeout_ns=round(timeout_seconds * 1e9),
     )
+
+
+def _explain_missing(program: str) -> str:
+    if not ("/" in program and os.path.isfile(program)):
+        return f"{program} is no program: check its name and your PATH"
+    if os.statvfs(program).f_flag & os.ST_NOEXEC:
+        return f"{program} cannot run, because its folder is mounted with noexec: copy it to another folder"
+    return f"{program} is not executable: run `chmod +x {shlex.quote(program)}`"
 
 
 def _describe_machine() -> Machine:
