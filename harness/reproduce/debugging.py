@@ -120,7 +120,23 @@ def _run(test: Test) -> Result:
 
 
 class _Taken(BaseException):
-    """Ends a replay that has given its stacks."""
+    """Ends a replay that has given its stacks or files."""
+
+
+def look(test: Test, hook: InspectionHook, events: Sequence[Event]) -> Result | None:
+    """Like `replay`, but ends the run at its stop, and returns None, if it has been the same up to there."""
+    wanted = hook.inspection
+
+    def arrive(stop: Stop) -> None:
+        hook.debugger(stop)
+        if events and stop.recent == capture.hash_recent(events, wanted.node, wanted.at_ns or 0):
+            raise _Taken
+        screen.note("the replay goes on to its end, to find out whether it differs from the run")
+
+    with suppress(_Taken):
+        return replay(test, InspectionHook(wanted, arrive))
+    screen.note(f"up to there, {wanted.node} has done the same as in the run")
+    return None
 
 
 def take_stacks(source: Input, test: Test, moment: Moment, events: Sequence[Event]) -> Stacks:

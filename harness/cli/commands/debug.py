@@ -60,7 +60,8 @@ def debug(
     Repeats a run in lockstep up to a time of its report. Without a moment, it stops at the decisive event of
     `sunder explain`, where a simulated run gets pdb. The debugger cannot write, and the whole cluster waits for it, so the
     run stays the same. Breakpoints last through restarts of the node. When you leave, the replay runs to its end, and
-    says whether it was the same. If it has gone another way, the exit code is 2.
+    says whether it was the same. If it has gone another way, the exit code is 2. With only --files, --core or --stacks,
+    the replay ends at once if the node has done the same up to there.
 
     \b
         sunder debug runs/latest
@@ -92,10 +93,12 @@ def debug(
     wanted = replace(wanted, cores=cores)
     is_live = bool(script or listen or debugger) or not (files or core or stacks)
     request = Request(wanted, f"at {time}", folder, session, process, is_live, core, stacks, action)
-    screen.note(f"replaying up to {time}")
+    rest = "; when you leave the debugger, the replay runs to its end" if is_live else ""
+    screen.note(f"replaying up to {time}{rest}")
+    hook = InspectionHook(wanted, request.arrive)
     with session.running():
-        result = debugging.replay(test, InspectionHook(wanted, request.arrive))
-    is_same = debugging.compare(source, result)
+        result = debugging.replay(test, hook) if is_live else debugging.look(test, hook, events)
+    is_same = result is None or debugging.compare(source, result)
     if not request.has_arrived:
         raise UsageError(f"the replay has ended before {time}: choose an earlier time")
     session.check_status()
