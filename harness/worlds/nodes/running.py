@@ -64,6 +64,8 @@ SCRAPE_NS = 1_000_000_000
 class NodesWorld:
     """Implements sunder.harness.core.spec.running_world.RunningWorld."""
 
+    late_start_advice = "If this machine is busy, use fewer nodes, or try again later."
+
     def __init__(
         self,
         nodes: Iterable[str],
@@ -210,7 +212,7 @@ class NodesWorld:
         why = "; ".join(f"{node.name}: {node.obstacle}" for node in late)
         with contextlib.suppress(NodeProblem):
             why += f"; {await late[0].log_end()}" if late else ""
-        advice = "If this machine is busy, use fewer nodes, or try again later."
+        advice = self.late_start_advice
         if gaps := dict.fromkeys(gap.text for node in late for gap in node.list_gaps()):
             advice = f"Meanwhile, {'; '.join(gaps)}. If the database needs that, use --world docker."
         return f"Not every node was ready after {seconds:g} s ({why or 'no answer'}). {advice}"

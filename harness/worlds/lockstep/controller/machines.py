@@ -179,6 +179,10 @@ class Machines(Provider):
 class SimulatedNodes(NodesWorld):
     """The running world. It differs from that of containers only in how it injects and observes faults, and is a `Tap`."""
 
+    late_start_advice = (
+        "These are simulated seconds, so the speed of this machine does not matter. Check the port and the command of the "
+        "nodes. If they need longer to start, raise `start` in `timing`."
+    )
     schedule: Schedule | None = None
     first_crashes: Sequence[FirstStartFault] = ()
     _last_crash: tuple[str, int] | None = None

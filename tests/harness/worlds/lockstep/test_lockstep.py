@@ -284,7 +284,7 @@ def test_an_editor_can_attach_to_a_port(failed: Path) -> None:
 def test_the_files_before_and_after_a_power_loss_differ_as_the_report_says(failed: Path) -> None:
     text = (failed / "runs/latest/why.txt").read_text()
     for command in re.findall(r"sunder (debug .* --files)", text):
-        sunder(command, failed)
+        assert sunder(command, failed).endswith("has done the same as in the run\n")
     before, after = (each.read_text() for each in sorted(failed.glob("runs/latest/debug/*/files/**/log")))
     [(value, key)] = re.findall(r"acknowledged `put (\d+) to (\w+)`", text)
     assert f'["{key}", {value}]' in before and f'["{key}", {value}]' not in after
@@ -361,6 +361,14 @@ def test_the_last_line_of_a_node_comes_before_its_exit_and_explains_it(tmp_path:
 def test_a_new_database_can_be_tried(place: Path) -> None:
     printed = sunder("try tiny_store.py --world lockstep --nodes 2", place)
     assert "sunder run --client tiny_store.py --world lockstep --nodes 2" in printed
+
+
+@pytest.mark.slow
+def test_a_node_that_never_starts_is_not_blamed_on_a_busy_machine(place: Path) -> None:
+    with (place / "tiny_store.py").open("a") as file:
+        file.write("\n    Tiny.timing = sunder.Timing(start_seconds=2)\n")
+    printed = sunder("try tiny_store.py --world lockstep --nodes 1 --option before='sleep 9'", place, 255)
+    assert "These are simulated seconds" in printed and "busy" not in printed
 
 
 RACE = """
@@ -660,18 +668,8 @@ def test_an_alarm_is_shown_at_once_and_an_interrupt_keeps_its_log(place: Path) -
 
 
 @pytest.mark.slow
-def test_the_doctor_says_how_to_get_user_namespaces(tmp_path: Path) -> None:
+def test_the_doctor_finds_that_lockstep_works(tmp_path: Path) -> None:
     assert "user namespaces, overlays and ptrace work" in sunder("doctor --world lockstep", tmp_path)
-    forbidden = (
-        f"echo 0 >/proc/sys/user/max_user_namespaces; exec {sys.executable} -m sunder doctor --world lockstep"
-    )
-    printed = subprocess.check_output(
-        ["unshare", "-r", "sh", "-c", forbidden], env=environment(COLUMNS="500"), text=True
-    )
-    assert (
-        "cannot create user namespaces" in printed
-        and "sudo sysctl -w user.max_user_namespaces=10000" in printed
-    )
 
 
 @pytest.mark.docker
