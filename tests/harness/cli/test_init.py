@@ -52,6 +52,17 @@ def test_it_guesses_from_the_files_of_the_repository(
     assert "line 5: `port` still has a TODO" in refused(["run"])
 
 
+@pytest.mark.slow
+def test_packing_sunder_leaves_nothing_in_its_checkout(workdir: Path, origin: Path) -> None:
+    (checkout := workdir / "checkout").mkdir()
+    (checkout / "setup.py").write_text(
+        "import setuptools; setuptools.setup(name='sunder-db', py_modules=['setup'])"
+    )
+    origin.write_text(json.dumps({"url": checkout.as_uri(), "dir_info": {}}))
+    printed(["init"])
+    assert [*Path(".github").glob("sunder_db-*.whl")] and os.listdir(checkout) == ["setup.py"]
+
+
 def test_it_overwrites_nothing(workdir: Path) -> None:
     Path("sunder_client.py").write_text("mine")
     assert "kept     sunder_client.py" in printed(["init"]).out
