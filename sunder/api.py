@@ -101,7 +101,7 @@ def _without_planted_bug(settings: Settings, command: str) -> Settings:
 
 def _by_name(options: Mapping[str, Any]) -> dict[str, Any]:
     """Registers the caller's own classes. Returns the options, with names instead of these classes."""
-    from sunder.harness.config import plugins
+    from sunder.harness.config import configuration, plugins
     from sunder.harness.config.registry import database_of
 
     def name(plugin: Any) -> Any:
@@ -117,6 +117,9 @@ def _by_name(options: Mapping[str, Any]) -> dict[str, Any]:
             if isinstance(client, str | Path)
             else database_of(client)
         )
+    if "plant" in values:  # it is the name of the flag, so the refusal for a planted bug is the best answer
+        values["planted_bug"] = values.pop("plant")
+    configuration.check_keys(values, ("planted_bug",))
     return {**values, **{key: name(values[key]) for key in PLUGGABLE.values() if key in values}}
 
 

@@ -121,8 +121,7 @@ class Runner:
 
         __tracebackhide__ = True
         try:
-            if own := sorted(options.keys() & {"seed", "runs"}):
-                raise sunder.UsageError(f"the fixture chooses `{own[0]}`: see `sunder docs pytest`")
+            _check_options(options)
             if test is None:
                 result = sunder.run(runs=self.runs, seed=self.seed, **options)
             else:
@@ -141,6 +140,17 @@ class Runner:
             ]
             pytest.fail("\n".join(lines), pytrace=False)
         return result
+
+
+def _check_options(options: dict[str, Any]) -> None:
+    """Raises UsageError for an unknown option, and for one that the fixture sets."""
+    from sunder.harness.config.configuration import check_keys
+    from sunder.harness.config.installed_plugins import load_plugins
+
+    if own := sorted(options.keys() & {"seed", "seeds", "runs"}):
+        raise sunder.UsageError(f"the fixture chooses `{own[0]}`: see `sunder docs pytest`")
+    load_plugins()
+    check_keys(options.keys() - {"again", "client", "plant"}, ("seed", "runs", "planted_bug"))
 
 
 def _find_report(folder: Path) -> Path:

@@ -213,6 +213,7 @@ class _Part(msgspec.Struct, kw_only=True):
 ALL_PRESETS = "standard"
 
 AXES = ("presets", "systems", "workloads", "nemeses", "worlds", "settings")
+NOT_FOR_JOBS = ("seed", "runs", "leave_running", "fail_fast", "planted_bug", "sabotage", "reseed")
 
 
 class File(_Part, kw_only=True):
@@ -353,10 +354,11 @@ def _configurations(
     """Yields the settings for each combination of values in `axes`. Puts systems without a driver into `missing`."""
     for choice in itertools.product(*axes):
         chosen = _merge_settings([defaults, *choice], source)
-        for key in ("seed", "runs", "leave_running", "fail_fast", "planted_bug", "sabotage", "reseed"):
+        for key in NOT_FOR_JOBS:
             if key in chosen:
                 raise UsageError(f"{source}: {key} cannot be set for a configuration: remove it there")
         chosen |= choose_system(chosen, has_input=True)
+        configuration.check_keys(chosen, NOT_FOR_JOBS, source)
         try:
             job = configuration.complete_settings(configuration.read(chosen, source))
             system, world = job.get("system", BUILT_IN), job.get("world", Settings().world)

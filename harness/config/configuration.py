@@ -5,7 +5,7 @@ these dicts and makes `Settings` from them. `written` and `flags` convert `Setti
 """
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 from itertools import chain
 from types import MappingProxyType
@@ -103,6 +103,14 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
     return options.read(
         list_options(), content, f"key in {source}" if source else "key", f"{source}: " if source else ""
     )
+
+
+def check_keys(keys: Iterable[str], unusable: Collection[str], source: str = "") -> None:
+    """Raises UsageError for an unknown key, as `read` does. The message suggests none that the caller would then refuse."""
+    for key in keys:
+        if key.replace("-", "_") not in (known := list_options()):
+            usable = [each for each in known if each not in unusable]
+            raise refuse_unknown(f"key in {source}" if source else "key", key, usable)
 
 
 def settings_of(values: Mapping[str, Any]) -> Settings:

@@ -7,9 +7,12 @@ import shlex
 import subprocess
 import tomllib
 from pathlib import Path
+from typing import Any
 
 import pytest
 from commands import ROOT, python, run_tests
+
+from sunder.pytest_plugin import Runner
 
 PLUGIN = "sunder.pytest_plugin"
 
@@ -78,3 +81,14 @@ def test_the_plugin_is_installed_and_loads_nothing_else(tmp_path: Path) -> None:
     assert points["pytest11"] == {PLUGIN: PLUGIN}
     loaded = python("-c", f"import sys, {PLUGIN}; print(*sys.modules)", at=tmp_path).stdout.split()
     assert [name for name in loaded if name.startswith("sunder.")] == [PLUGIN]
+
+
+def test_the_fixture_suggests_no_option_that_it_would_refuse(tmp_path: Path) -> None:
+    def refuse(option: str) -> str:
+        options: dict[str, Any] = {option: "no-dots"}
+        with pytest.raises(pytest.fail.Exception) as failure:
+            Runner(1, tmp_path, "")(**options)
+        return str(failure.value)
+
+    assert "use `sunder run --plant no-dots`" in refuse("plant")
+    assert "planted_bug" not in refuse("planted") and "'seed'" not in refuse("sed")

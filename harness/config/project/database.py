@@ -75,6 +75,7 @@ def make_database(project: ProjectFile, base: type[Database], module: str) -> ty
 def read_defaults(project: ProjectFile) -> dict[str, Any]:
     """Returns the settings that replace sunder's defaults for this database. Raises UsageError for a mistake."""
     with project.locating("defaults"):
+        configuration.check_keys(project.content.defaults, NO_DEFAULTS)
         found = configuration.read(project.content.defaults)
         for key in found:
             if key in ("nodes", "compose"):
