@@ -17,7 +17,7 @@ from pathlib import Path
 LIBC = ctypes.CDLL(None)
 PAGE, CONTROL = 4096, ("10.0.0.254", 9)
 PUNCH_HOLE, ZERO_RANGE, UTIME_OMIT = 3, 16, (1 << 30) - 2
-UTIME, UTIMES = 132, 235
+UTIME, GETDENTS, UTIMES, REALTIME_COARSE = 132, 217, 235, 5
 
 
 def attempt(function, *arguments):
@@ -70,6 +70,54 @@ def sendfile_copies_between_files():
     return sizes, Path("target").read_text()
 
 
+def an_entry_keeps_its_place_while_others_come_and_go():
+    def read(folder):
+        """Returns the few names that fit into a small buffer."""
+        size, at = LIBC.syscall(GETDENTS, folder, room := ctypes.create_string_buffer(100), 100), 0
+        while at < size:
+            yield room.raw[at + 19 :].partition(b"\0")[0].decode()
+            at += int.from_bytes(room.raw[at + 16 : at + 18], "little")
+
+    for number in range(20):
+        os.close(make(f"stays{number}")), os.close(make(f"goes{number}"))
+    before, folder, seen = os.listdir(), os.open(".", 0), []
+    while names := [*read(folder)]:
+        seen += names
+        for name in (each for each in names if each.startswith("goes")):
+            os.rename(name, name.replace("goes", "came"))
+    return [each for each in seen if each.startswith(("stays", "goes"))] == before
+
+
+def each_change_of_a_file_sets_its_change_time():
+    def changes(function, *arguments):
+        before = os.fstat(file)
+        time.sleep(0.02)
+        function(*arguments)
+        return os.fstat(file).st_ctime_ns > before.st_ctime_ns, os.fstat(
+            file
+        ).st_mtime_ns > before.st_mtime_ns
+
+    file = make("file")
+    calls = [
+        (os.chmod, "file", 0o600),
+        (os.fchown, file, -1, -1),
+        (os.link, "file", "link"),
+        (os.unlink, "link"),
+    ]
+    return [
+        changes(*each)
+        for each in (*calls, (os.rename, "file", "new"), (os.write, file, b"."), (os.stat, "new"))
+    ]
+
+
+def no_file_is_older_than_the_coarse_clock():
+    def is_newer(number):
+        began_ns = time.clock_gettime_ns(REALTIME_COARSE)
+        return os.fstat(make(str(number))).st_mtime_ns >= began_ns
+
+    return all(map(is_newer, range(5))), time.clock_getres(REALTIME_COARSE) >= 0.001
+
+
 def ask_disk(do, **details):
     with socket.create_connection(CONTROL, timeout=9) as controller:
         controller.sendall(json.dumps({"do": do, **details}).encode() + b"\n")
@@ -92,6 +140,16 @@ def no_time_comes_from_the_host():
     os.mkdir("new")
     others = {os.stat(each).st_mtime for each in ("/dev/null", "/usr/lib", os.eventfd(0))}
     return round(time.time() - os.stat("new").st_mtime), len(others)
+
+
+def the_times_of_files_lag_until_the_next_tick_or_much_work():
+    def stamp(name):
+        return os.fstat(make(name)).st_mtime_ns
+
+    rounds = [(time.sleep(0.01), time.time_ns(), stamp(f"a{n}"), stamp(f"b{n}"))[1:] for n in range(9)]
+    lagging = [first for now, first, second in rounds if now - 4_000_000 <= first == second < now]
+    before, _ = stamp("before"), [os.stat(".") for _ in range(100)]
+    return len(lagging) > 4, stamp("after") > before
 
 
 def msync_keeps_only_its_range():
@@ -175,10 +233,14 @@ PLAIN = (
     msync_checks_its_arguments,
     a_path_may_be_longer_than_path_max,
     sendfile_copies_between_files,
+    an_entry_keeps_its_place_while_others_come_and_go,
+    each_change_of_a_file_sets_its_change_time,
+    no_file_is_older_than_the_coarse_clock,
 )
 SIMULATED = (
     an_owner_may_have_a_large_id,
     no_time_comes_from_the_host,
+    the_times_of_files_lag_until_the_next_tick_or_much_work,
     msync_keeps_only_its_range,
     a_write_that_syncs_itself_keeps_only_its_pages,
     a_new_name_syncs_no_content,

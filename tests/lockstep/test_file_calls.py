@@ -19,6 +19,7 @@ def test_files_behave_as_in_linux(tmp_path: Path, capfd: pytest.CaptureFixture[s
     assert json.loads(printed) == json.loads(real) | {
         "an_owner_may_have_a_large_id": [2**31, 2**32 - 2],
         "no_time_comes_from_the_host": [0, 1],
+        "the_times_of_files_lag_until_the_next_tick_or_much_work": [True, True],
         "msync_keeps_only_its_range": "oono",
         "a_write_that_syncs_itself_keeps_only_its_pages": "ono",
         "a_new_name_syncs_no_content": ["", ""],

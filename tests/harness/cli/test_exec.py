@@ -153,14 +153,29 @@ def test_a_sanitizer_reports_only_real_mistakes(
 
 @pytest.mark.slow
 def test_gdb_stops_at_a_breakpoint_and_where_the_command_hangs(tmp_path: Path) -> None:
-    source = "int pause(); void step(int n) {} void stuck() { pause(); } int main() { step(42); stuck(); }"
-    (tmp_path / "script").write_text("break step\ncontinue\nprint n\ncontinue\nbacktrace\n")
-    wrapped = ("sh", "-c", f"{build(tmp_path, source)}; true")
-    done = python(*EXEC, "--process", "test", "--script", "script", *wrapped, at=tmp_path)
-    assert done.returncode == exits.INVALID and "$1 = 42" in done.stdout and " in stuck " in done.stdout, (
-        done.stderr
+    source = """
+        __thread int own = 7;
+        int pause(), close(); void step(int n) {} void stuck() { pause(); } int main() { close(-1); step(42); stuck(); }
+    """
+    (tmp_path / "script").write_text(
+        "break step\ncontinue\nprint {n, own, (int) errno}\ncontinue\nbacktrace\n"
     )
+    wrapped = ("sh", "-c", f"{build(tmp_path, source)}; true")
+    (long := tmp_path / ("long folder " * 9)).mkdir()
+    done = python(*EXEC, "--process", "test", "--script", "script", *wrapped, at=tmp_path, TMPDIR=str(long))
+    assert done.returncode == exits.INVALID and "$1 = {42, 7, 9}" in done.stdout, done.stderr
+    assert " in stuck " in done.stdout
     assert " in stuck " in python(*EXEC, "--stacks", *wrapped, at=tmp_path).stdout
+
+
+@pytest.mark.slow
+def test_the_seed_chooses_the_order_in_a_folder(tmp_path: Path) -> None:
+    script = 'ls -f | xargs; [ "$(ls -f)" = "$(ls -f)" ]'
+    for name in "abcdefgh":
+        (tmp_path / name).touch()
+    one, again, other = (python(*EXEC, "--seed", seed, "sh", "-c", script, at=tmp_path) for seed in "112")
+    assert one.returncode == 0 and one.stdout == again.stdout != other.stdout
+    assert sorted(one.stdout.split()) == sorted(other.stdout.split()) == [".", "..", *"abcdefgh"]
 
 
 def test_a_debugger_needs_a_single_seed() -> None:
@@ -178,14 +193,16 @@ def test_a_wrong_date_is_refused() -> None:
 
 def test_a_missing_program_is_no_failure_of_a_seed() -> None:
     assert "./missing.test is no program" in refused(["exec", "./missing.test"])
+    assert "chmod +x" in refused(["exec", __file__])
 
 
 @pytest.mark.slow
 def test_a_failure_names_the_gap_that_may_explain_it(tmp_path: Path) -> None:
     assert "cat asked for /proc/slabinfo" in python(*EXEC, "cat", "/proc/slabinfo", at=tmp_path).stderr
-    survivor = "import os, time\ntry: os.pidfd_open(1)\nexcept OSError: time.sleep(2)\nexit(1)"
+    survivor = "import os, time\nfor each in (os.pidfd_open, lambda _: os.openpty()):\n"
+    survivor += " try: each(1)\n except OSError: time.sleep(2)\nexit(1)"
     assert (
-        "refused the system call pidfd_open"
+        "refused the system call pidfd_open; the terminal /dev/ptmx"
         in python(*EXEC, sys.executable, "-c", survivor, at=tmp_path).stderr
     )
 
