@@ -235,9 +235,8 @@ def _make_script(text: str) -> int:
         ctypes.CDLL(None).syscall(Call.memfd_create, b"script", 0), "w"
     ) as file:  # some Pythons lack it
         file.write(text)
-        return os.open(
-            f"/proc/self/fd/{file.fileno()}", os.O_RDONLY
-        )  # Linux runs no file that is open for writing
+        # Linux runs no file that is open for writing.
+        return os.open(f"/proc/self/fd/{file.fileno()}", os.O_RDONLY)
 
 
 def _listen(port: int) -> socket.socket:

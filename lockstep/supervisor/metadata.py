@@ -185,8 +185,7 @@ def _list(node: Node, fd: int, only: list[str] | None) -> Listing:
         elif is_proc and name.isdecimal():
             position = 3 + int(name)
         else:
-            position = FIRST_HASH + xxh3_64_intdigest(os.fsencode(name), node.folder_seed) % (
-                END - FIRST_HASH
-            )
+            digest = xxh3_64_intdigest(os.fsencode(name), node.folder_seed)
+            position = FIRST_HASH + digest % (END - FIRST_HASH)
         places.setdefault(position, []).append(name)
     return sorted(places.items())

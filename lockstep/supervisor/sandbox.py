@@ -285,13 +285,11 @@ class Sandbox:
             linux.mount("tmpfs", str(shown), "tmpfs", options="mode=755")
             self._changes[self._machine.name][mount.target] = shown
         self._splits.add_folder(shown)
-        names = set[str]()
+        # The caller may be unable to list the folder, as in the home of another user.
+        names = {each.partition("/")[0] for each in mounts_below}
         for source in mount.sources:
-            with suppress(
-                PermissionError
-            ):  # the caller may only pass through, as in the home of another user
+            with suppress(PermissionError):
                 names |= {*os.listdir(source)}
-        names |= {each.partition("/")[0] for each in mounts_below}
         for name in sorted(names):
             paths, entry = [f"{each}/{name}" for each in mount.sources], shown / name
             first = next(filter(os.path.lexists, paths), "")

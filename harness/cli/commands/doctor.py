@@ -1,5 +1,6 @@
 """`sunder doctor` and `sunder image`: show which faults work here, and build the image for containers."""
 
+from functools import cache
 from pathlib import Path
 
 import click
@@ -34,21 +35,23 @@ def doctor(world: str | None, hosts: Path | None) -> int:
         sunder doctor --world docker
         sunder doctor --world ssh --hosts hosts.yaml
     """
+
+    @cache
+    def examine(name: str) -> Diagnosis:
+        must_exist("world", name)
+        show(name, found := make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose())
+        return found
+
+    for name in [] if world else ["sim", "docker", *(each for each in WORLDS if WORLDS[each].confirmed_in)]:
+        examine(name)
     needed = world or ("ssh" if hosts else _find_usual_world())
-    must_exist("world", needed)
-    exact = [name for name in WORLDS if WORLDS[name].confirmed_in]
-    refusals: dict[str, str] = {}
-    for name in [world] if world else dict.fromkeys(["sim", "docker", *exact, needed]):
-        found = make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose()
-        show(name, found)
-        refusals[name] = found.explain_refusal()
-    if reason := refusals[needed]:
+    if reason := examine(needed).explain_refusal():
         raise MachineProblem(f"No test can run {WORLDS[needed].where} here: {reason}")
     return exits.VALID
 
 
 def _find_usual_world() -> str:
-    """Returns the world of a plain `sunder run` in this folder. Runs nothing of the project."""
+    """Returns the world of the project in this folder, or else that of the built-in store. Runs nothing of the project."""
     if (file := find_file()) is None:
         return Settings().world
     return read_defaults(read_project(file)).get("world", Docker.name)

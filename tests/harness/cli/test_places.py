@@ -73,7 +73,8 @@ def test_a_command_changes_a_project_with_mounts_inside_as_in_a_shell(tmp_path: 
 def test_only_the_real_root_can_change_the_files_of_another_user(tmp_path: Path) -> None:
     script = f"mkdir -m 700 own; touch own/file; chown -R 4242:4242 own; {SUNDER} exec sh -c 'echo >own/file'"
     assert shell(script, tmp_path, "env") == (0, "PASSED  seed 1\n")
-    _, said = shell(f"chmod -R a+rwx own; {SUNDER} exec sh -c 'echo >own/file'", tmp_path)
+    shell("chmod -R a+rwx own", tmp_path, "env")
+    _, said = shell(f"{SUNDER} exec sh -c 'echo >own/file'", tmp_path)
     assert "a file of another user or group (work in a copy of your own)" in said
 
 
