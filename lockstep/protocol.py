@@ -12,8 +12,8 @@ REQUEST = 1000
 CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
 """The machine with this name is the controller's."""
 
-SCHEDULING = 4
-"""Raise this number whenever the scheduler gives seeds other runs. Saved runs and emitted tests record it."""
+SCHEDULING = 5
+"""Raise this number whenever a change of the supervisor gives seeds other runs. Saved runs and emitted tests record it."""
 
 BEGIN_NS = 2_000 * 10**9
 """The monotonic clock after the request `begin`."""
@@ -71,6 +71,8 @@ class Machine(msgspec.Struct, frozen=True, kw_only=True):
     go_mode: GoMode = "full"
     has_root: bool = True
     """Whether its programs have root's rights, whatever their user. Otherwise, they have those of the caller."""
+    keeps_mount_options: bool = False
+    """Whether a mount of the host stays read-only or `noexec`, unless the host's root has that option too."""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):

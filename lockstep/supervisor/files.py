@@ -8,10 +8,12 @@ from __future__ import annotations
 import errno
 import mmap
 import os
+import re
 import stat
 from collections.abc import Generator
 from contextlib import contextmanager, nullcontext, suppress
-from pathlib import PurePosixPath
+from functools import partial
+from pathlib import Path, PurePosixPath
 from weakref import WeakKeyDictionary
 
 from sunder.history.capture import Event
@@ -24,9 +26,10 @@ from sunder.lockstep.supervisor.fifos import Fifos
 from sunder.lockstep.supervisor.futexes import list_shared_mappings
 from sunder.lockstep.supervisor.gaps import Missing
 from sunder.lockstep.supervisor.linux import AT_FDCWD
-from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Key, Metadata
+from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Metadata
 from sunder.lockstep.supervisor.output import Naming, name_open, name_path
 from sunder.lockstep.supervisor.procfs import ProcFiles
+from sunder.lockstep.supervisor.sandbox import LINKS
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Node,
@@ -34,6 +37,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Process,
     Thread,
 )
+from sunder.lockstep.supervisor.splits import COPY, Key
 from sunder.lockstep.supervisor.tracee import NUMBER, R8, RDI, RDX, RSI, Address, Long
 from sunder.machine.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_pages, punch_hole
 from sunder.machine.disk.names import USER, Folder
@@ -103,22 +107,26 @@ class Files:
         path = self._resolve(thread, folder, name)
         if "proc/" in path and (plain := "/" + os.path.normpath(path).lstrip("/")).startswith("/proc/"):
             return self._open_proc(thread, plain, flags)
+        if "dev/" in path:
+            _check_device(thread.node, "/" + os.path.normpath(path).lstrip("/"))
         if self._fifos.is_fifo(thread.node, path):
             return self._fifos.open(thread, path, flags)
         if flags & os.O_DIRECT and not linux.has_direct_tmpfs():
             raise Missing("O_DIRECT on a host older than Linux 6.6", errno.EINVAL)
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             return self._open_nameless(thread)
+        if flags & (os.O_ACCMODE | os.O_TRUNC):
+            self._prepare_change(thread.node, path)
         self._regular.outputs.notice_open(thread, path, lambda: _can_open(thread.node, path, flags))
         if not flags & (os.O_CREAT | os.O_TRUNC):
             source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
             self.opened[thread.node][source] = None
-            return None
+            return _execute_change(thread) if flags & os.O_ACCMODE else None
         old = _find_key(thread.node, path)
         if old and flags & os.O_TRUNC and not flags & os.O_EXCL:
             self._capture_truncation(thread, path, 0)
             self._resize(thread, old, 0)
-        if (result := thread.execute()) >= 0 and (flags & os.O_TRUNC or not old):
+        if (result := _execute_change(thread)) >= 0 and (flags & os.O_TRUNC or not old):
             descriptor = self._descriptors.find(thread, result)
             if not old:  # the path may end in a link, whose target is the new name
                 self._notice_names(thread.node, [_find_place(thread.node, descriptor.path or path)])
@@ -158,6 +166,12 @@ class Files:
             base = link
         return os.path.join(base, path) if path else base
 
+    def _prepare_change(self, node: Node, path: str, flags: int = 0, *, is_of_name: bool = False) -> None:
+        """Replaces a part of a split folder by a copy (splits.py). For a subfolder, only a change of its name needs that."""
+        key = _find_key(node, path, flags) if node.splits.parts else None
+        if key and key in node.splits.parts and (is_of_name or not _find_key(node, f"{path}/.")):
+            node.splits.replace(key, partial(self._metadata.notice_copy, node))
+
     # Names
 
     def change_name(self, thread: Thread, name: Address) -> int:
@@ -181,7 +195,11 @@ class Files:
             with suppress(OSError), _opening(thread.node, path, os.O_DIRECTORY | os.O_NOFOLLOW) as fd:
                 if os.fstat(fd).st_dev not in self._regular.disks:  # a journal must see each change
                     self._metadata.remove_hidden(thread.node, fd)
+                if _find_key(thread.node, path) in thread.node.splits.parts and os.listdir(fd):
+                    return -errno.ENOTEMPTY  # a copy could be large, and would be in vain
+            self._prepare_change(thread.node, path, os.O_NOFOLLOW, is_of_name=True)
         else:
+            self._prepare_change(thread.node, path, os.O_NOFOLLOW)
             with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
                 event = self._regular.outputs.capture_destruction(thread, "unlink", fd)
         if not (failed := self.change_name_at(thread, folder, name)) and event:
@@ -204,12 +222,16 @@ class Files:
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
         origin, path = self._resolve(thread, source, old), self._resolve(thread, target, new)
         flags = thread.registers[R8] if thread.registers[NUMBER] == Call.renameat2 else 0
+        for each in (origin, path):
+            self._prepare_change(thread.node, each, os.O_NOFOLLOW, is_of_name=True)
         event = self._capture_naming(
             thread, "exchange" if flags & RENAME_EXCHANGE else "rename", origin, path
         )
         failed = self._change_names(thread, origin, path)
         if failed == -errno.EXDEV:
-            failed = self._rename_in_overlay(thread, origin, path, flags)
+            places = [_find_place(thread.node, each) for each in (origin, path)]
+            if not (failed := self._rename_in_overlay(thread, origin, path, flags)):
+                self._notice_names(thread.node, places)
         if not failed:
             if event:
                 event.done_ns = event.at_ns
@@ -231,13 +253,20 @@ class Files:
 
     def _rename_in_overlay(self, thread: Thread, old: str, new: str, flags: int) -> int:
         """An overlay refuses to rename a folder of the host. So this moves its content instead."""
+        node, moved = thread.node, _find_key(thread.node, old, os.O_NOFOLLOW)
         (here, name), (there, new_name) = (os.path.split(each.rstrip("/")) for each in (old, new))
         with (
             _opening(thread.node, here, os.O_PATH) as source,
             _opening(thread.node, there, os.O_PATH) as target,
         ):
             if linux.find_mount(source) != linux.find_mount(target):
-                if thread.node.is_controller or self._regular.outputs.machines[thread.node].data:
+                if is_one_mount := _is_one_mount(node, old, new):
+                    if flags & RENAME_EXCHANGE or (moved and node.splits.is_split(moved)):
+                        raise Missing("such a rename beside a mount", errno.EXDEV, "cross-device link")
+                    notice = partial(self._metadata.notice_copy, node)
+                    node.splits.move(source, name, target, new_name, flags, notice)
+                    return 0
+                if is_one_mount is False or node.is_controller or self._regular.outputs.machines[node].data:
                     return -errno.EXDEV  # as between the volumes of a container
                 raise Missing("a rename between two top folders", errno.EXDEV, "cross-device link")
             _copy_up(source, name)
@@ -249,11 +278,15 @@ class Files:
         return self.linkat(thread, AT_FDCWD, old, AT_FDCWD, new)
 
     def linkat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
-        path, event = self._resolve(thread, target, new), None
+        path, origin, event = self._resolve(thread, target, new), "", None
         with suppress(OSError):  # the kernel reports a wrong source
-            event = self._capture_naming(thread, "link", self._resolve(thread, source, old), path)
+            origin = self._resolve(thread, source, old)
+            self._prepare_change(thread.node, origin, os.O_NOFOLLOW)
+            event = self._capture_naming(thread, "link", origin, path)
         if not (failed := self._change_names(thread, path)) and event:
             event.done_ns = event.at_ns
+        if failed == -errno.EXDEV and _is_one_mount(thread.node, origin, path):
+            raise Missing("a hard link between two folders beside a mount", errno.EXDEV, "cross-device link")
         return failed
 
     def symlink(self, thread: Thread, content: Address, name: Address) -> int:
@@ -264,9 +297,13 @@ class Files:
 
     def _change_names(self, thread: Thread, *paths: str) -> int:
         """Makes the current call, which creates, removes or renames these paths."""
-        places = [_find_place(thread.node, path) for path in paths]
-        if (result := thread.execute()) >= 0:
-            self._notice_names(thread.node, places)
+        node = thread.node
+        places = [_find_place(node, path) for path in paths]
+        keys = [_find_key(node, path, os.O_NOFOLLOW) for path in paths]
+        if (result := _execute_change(thread)) >= 0:
+            self._notice_names(node, places)
+            for key in filter(None, [*keys, _find_key(node, paths[-1], os.O_NOFOLLOW)]):
+                self._metadata.touch_status(node, key)
         return result
 
     def _notice_names(self, node: Node, places: list[Place]) -> None:
@@ -290,6 +327,7 @@ class Files:
 
     def truncate(self, thread: Thread, name: Address, size: Long) -> int | None:
         path = self._resolve(thread, AT_FDCWD, name)
+        self._prepare_change(thread.node, path)
         self._capture_truncation(thread, path, size)
         key = _find_key(thread.node, path)
         return key and self._resize(thread, key, size)
@@ -396,6 +434,18 @@ class Files:
         )
         return 0
 
+    def chmod(self, thread: Thread, name: Address) -> int:
+        return self.fchmodat(thread, AT_FDCWD, name)
+
+    def fchmod(self, thread: Thread, number: int) -> int:
+        return self.fchmodat(thread, number, 0)
+
+    def fchmodat(self, thread: Thread, folder: int, name: Address) -> int:
+        key = self._find_key_at(thread, folder, name, 0)
+        if not (failed := _execute_change(thread)) and key:
+            self._metadata.touch_status(thread.node, key)
+        return failed
+
     def chown(self, thread: Thread, name: Address, user: int, group: int) -> int:
         return self.fchownat(thread, AT_FDCWD, name, user, group, 0)
 
@@ -415,7 +465,7 @@ class Files:
         )
         if not (is_own or thread.node.has_root):
             return -errno.EPERM
-        known = self._metadata.find(thread.node, key)
+        known = self._metadata.touch_status(thread.node, key)
         known.user = known.user if user == -1 else user % IDS
         known.group = known.group if group == -1 else group % IDS
         return 0
@@ -438,14 +488,13 @@ class Files:
         )
 
     def _set_times(self, thread: Thread, key: Key | None, times: Times) -> int:
-        if (failed := thread.execute()) or key is None:
+        if (failed := _execute_change(thread)) or key is None:
             return failed
-        known, now_ns = self._metadata.find(thread.node, key), self._metadata.read_clock_ns(thread.node)
+        known = self._metadata.touch_status(thread.node, key)
         known.accessed_ns, known.modified_ns = (
-            {UTIME_NOW: now_ns, UTIME_OMIT: old_ns}.get(rest_ns, seconds * SECOND + rest_ns)
+            {UTIME_NOW: known.changed_ns, UTIME_OMIT: old_ns}.get(rest_ns, seconds * SECOND + rest_ns)
             for (seconds, rest_ns), old_ns in zip(times, (known.accessed_ns, known.modified_ns), strict=True)
         )
-        known.changed_ns = now_ns
         return 0
 
     # Extended attributes
@@ -476,14 +525,45 @@ class Files:
             raise Missing("an extended attribute outside `user.`", errno.EOPNOTSUPP)
         disk, inode = self._regular.find_journal(key) if key else (None, None)
         with disk.tree.changing_attributes(inode) if disk and inode else nullcontext():
-            return _execute_xattr(thread)
+            failed = _execute_xattr(thread)
+        if key and not failed:
+            self._metadata.touch_status(thread.node, key)
+        return failed
 
     def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
+        """Returns the file whose attributes a call is about to change."""
         if not (name and thread.memory.read_text(name)):
             return None if folder == AT_FDCWD else self._descriptors.find(thread, folder).key
-        return _find_key(
-            thread.node, self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
+        path, flags = self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
+        self._prepare_change(thread.node, path, flags)
+        return _find_key(thread.node, path, flags)
+
+
+def _is_one_mount(node: Node, old: str, new: str) -> bool | None:
+    source, target = (_find_place(node, each)[0] for each in (old, new))
+    return node.splits.is_one_mount(source, target) if source and target else None
+
+
+def _check_device(node: Node, path: str) -> None:
+    """Raises Missing for a device that the host has, and the node lacks."""
+    if (
+        not path.startswith("/dev/")
+        or path.startswith(("/dev/.", "/dev/shm/", *LINKS))
+        or _find_key(node, path)
+    ):
+        return
+    if Path(path).is_char_device() or Path(path).is_block_device():
+        is_terminal = re.match(r"/dev/(ptmx|pts/|tty|console)", path)
+        raise Missing(f"the {'terminal' if is_terminal else 'device'} {path}", errno.ENOENT, path)
+
+
+def _execute_change(thread: Thread) -> int:
+    """An overlay cannot copy a file whose owner is unknown in the namespace. Unless the caller is root, only its own ids are known."""
+    if (result := thread.execute()) == -errno.EOVERFLOW:
+        raise Missing(
+            "a change to a file of another user or group (work in a copy of your own)", errno.EOVERFLOW
         )
+    return result
 
 
 def _execute_xattr(thread: Thread) -> int:
@@ -508,16 +588,16 @@ def _copy_up(parent: int, name: str) -> None:
     """Replaces a folder, and all below it, by new ones with the same content. Leaves any other file as it is."""
     if not stat.S_ISDIR(mode := os.lstat(name, dir_fd=parent).st_mode):
         return
-    os.mkdir(copy := ".lockstep-copy", dir_fd=parent)
-    os.chmod(copy, mode, dir_fd=parent)
+    os.mkdir(COPY, dir_fd=parent)
+    os.chmod(COPY, mode, dir_fd=parent)
     folder = os.open(name, os.O_DIRECTORY, dir_fd=parent)
     try:
         for entry in os.listdir(folder):
             _copy_up(folder, entry)
-            os.rename(entry, f"{copy}/{entry}", src_dir_fd=folder, dst_dir_fd=parent)
+            os.rename(entry, f"{COPY}/{entry}", src_dir_fd=folder, dst_dir_fd=parent)
     finally:
         os.close(folder)
-    os.rename(copy, name, src_dir_fd=parent, dst_dir_fd=parent)
+    os.rename(COPY, name, src_dir_fd=parent, dst_dir_fd=parent)
 
 
 def _read_times(thread: Thread, address: Address, unit_ns: int) -> Times:

@@ -31,6 +31,7 @@ from xxhash import xxh3_64_intdigest
 from sunder.history.capture import Capture
 from sunder.lockstep.protocol import GoMode
 from sunder.lockstep.supervisor.clock import BOOT_NS, MS, NEVER, Clock
+from sunder.lockstep.supervisor.splits import Splits
 from sunder.lockstep.supervisor.trace import Trace
 from sunder.lockstep.supervisor.tracee import (
     RESTART_UNLESS_HANDLED,
@@ -74,6 +75,7 @@ class Node:
     is_controller: bool
     go_mode: GoMode
     has_root: bool
+    splits: Splits
     weather_ns: Sequence[int] = ()
     """Equally likely delays of its syncs, and of its messages to other nodes that have weather."""
     processes: list[Process] = field(default_factory=list["Process"])
@@ -84,6 +86,10 @@ class Node:
     instant_ns: int = 0
     turns: int = 0
     """When its threads last ran, and how many turns they had then."""
+    calls: int = 0
+    """Counts its system calls for the coarse clock. Writes do not count, because they may be log lines."""
+    folder_seed: int = 0
+    """Decides the order in which its folders are listed."""
     worked_ns: int = 0
     """When one of its threads last made a step that was no turn of a cycle (deaths.py)."""
 
