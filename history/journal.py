@@ -173,6 +173,16 @@ def read_journal(source: str | Path | bytes, progress: Progress = lambda share: 
     An incomplete last line is dropped and described in `History.torn`. The events of a large journal stay in the file
     and are decoded when needed (`history.stored`).
     """
+    return _read(source, progress)[0]
+
+
+def read_with_text(path: Path) -> tuple[History, bytes]:
+    """Returns the results of both `read_journal` and `read_text`, but reads the file only once."""
+    history, text = _read(path, lambda share: None)
+    return history, text[:]
+
+
+def _read(source: str | Path | bytes, progress: Progress) -> tuple[History, bytes | mmap]:
     name = "the given bytes" if isinstance(source, bytes) else printable(str(source))
     try:
         text, is_cut = _open_journal(source)
@@ -180,7 +190,7 @@ def read_journal(source: str | Path | bytes, progress: Progress = lambda share: 
         history = _history(decode_header(first), text, len(first), progress)
         if is_cut and not history.torn:
             history.torn = describe_cut(len(history), 0)
-        return history
+        return history, text
     except Malformed as problem:
         raise Malformed(f"{name}: {problem}") from None
 

@@ -79,14 +79,12 @@ def replay(
         saved = inputs.read(Path(source))
     else:
         saved = inputs.of_result(source) if isinstance(source, Result) else inputs.of_schedule(source)
-    settings = inputs.settings_in(saved, own.get("world", saved.settings.world), own)
-    return replaying.replay(
-        inputs.retune(saved, own),
-        _without_planted_bug(settings, "replay"),
-        times=times,
-        saves=runs is not None,
-        # A file may come from a stranger, and its schedule may never end.
-        seconds_max=resource_limits.SECONDS if isinstance(source, str | Path) else None,
+    planned = inputs.plan_replay(saved, own, own.get("world"))
+    _without_planted_bug(planned.settings, "replay")
+    # A file may come from a stranger, and its schedule may never end.
+    seconds_max = resource_limits.SECONDS if isinstance(source, str | Path) else None
+    return replaying.reproduce(
+        replaying.Runner(planned, saves=runs is not None, seconds_max=seconds_max), times
     )
 
 

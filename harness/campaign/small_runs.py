@@ -117,9 +117,9 @@ class Shrink(Task, frozen=True, kw_only=True):
             message=list_failures(settings.system, checks).get(replace(shrunk.wanted, marks=()), ""),
             size=len(schedule.events),
             events=", ".join(count(n, kind) for kind, n in kinds.items()),
-            needs=find_conditions(settings, schedule) if shrunk.knows_needs else None,
+            needs=find_conditions(settings, schedule) if shrunk.knows_conditions else None,
             passes={each.checker: not each.fails for each in checks if each.judged},
-            is_cut=not shrunk.knows_needs,
+            is_cut=not shrunk.knows_conditions,
         )
 
 

@@ -34,7 +34,6 @@ from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.pacing import reconnect_events
 from sunder.nemeses.pins import Pins
-from sunder.nemeses.schedule import Schedule
 
 ORIGINAL = 0
 """The number of the attempt with the failure's own seed. Attempt N has new random numbers. Negative ones are variations."""
@@ -121,15 +120,16 @@ class Original(msgspec.Struct, frozen=True):
         is_small = is_shrunk and len(result.history.nemesis) <= STEPS_MAX
         return cls(failures, unproved, tuple(find_ineffective_faults(result)) if is_small else None, broken)
 
-    def prepare(self, source: inputs.Input, settings: Settings, seconds_max: float | None = None) -> Maker:
-        """Returns a function that makes the attempt with a number, and judges it. See `replaying.replay` for the errors."""
-        run = replaying.prepare(source, settings, seconds_max=seconds_max)
-        whole = source.pace(settings.world)
-
-        def play(schedule: Schedule, number: int) -> Result:
-            changed = inputs.Input(name=source.name, settings=source.settings, schedule=schedule)
-            changed = replace(changed, environment={"scheduled": True})  # it is paced already
-            return replaying.prepare(changed, settings, seconds_max=seconds_max)(number)
+    def prepare(self, replay: inputs.Replay, seconds_max: float | None = None) -> Maker:
+        """Returns a function that makes the attempt with a number, and judges it. See `replaying.Runner` for the errors."""
+        runner = replaying.Runner(replay, seconds_max=seconds_max)
+        source, settings, whole, run, play = (
+            replay.source,
+            replay.settings,
+            replay.schedule,
+            runner.run,
+            runner.play,
+        )
 
         def vary(number: int) -> tuple[Attempt, Result]:
             varied, schedule = variations.vary(settings, whole, number)
@@ -247,14 +247,14 @@ def _prepare(
     run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]
 ) -> tuple[Maker, Settings, list[Failure]]:
     source, own, planted = inputs.read(Path(run)), dict(chosen), apply.current()
-    settings = inputs.settings_in(source, own.get("world", source.settings.world), own)
-    settings = replace(settings, planted_bug=planted and planted.planted_bug)
+    replay = inputs.plan_replay(source, own, own.get("world"))
+    settings = replace(replay.settings, planted_bug=planted and planted.planted_bug)
     assert source.result is not None, source.name
-    history = source.read_history() or source.result.history
+    history = source.history or source.result.history
     failures = [failure, *(each for each in source.list_failures() if each.symptom != failure.symptom)]
     result = replace(source.result, history=history, repeated=source.schedule)
     original = Original.of(result, failures, is_shrunk="shrunk_from" in source.environment)
-    return original.prepare(inputs.retune(source, own), settings, resource_limits.SECONDS), settings, failures
+    return original.prepare(replace(replay, settings=settings), resource_limits.SECONDS), settings, failures
 
 
 class Repeater(msgspec.Struct, frozen=True):

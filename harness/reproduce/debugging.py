@@ -11,15 +11,13 @@ from msgspec.structs import replace
 
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.build import build_test
-from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import backtraces, replaying
 from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs
-from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.harness.results.report.why.stacks import Moment, Stacks, summarize
 from sunder.harness.worlds.lockstep.world import InspectedLockstep, Lockstep
 from sunder.harness.worlds.simulator.inspection import InspectedSimulator
@@ -33,11 +31,9 @@ NO_THREAD = "The replay has met no thread that causes this event."
 DIFFERS = "The replay has gone another way before this moment: see what `sunder replay` says."
 
 
-def prepare(source: Input, settings: Settings) -> Test:
+def prepare(replay: Replay) -> Test:
     """Returns the test that repeats a run exactly. Raises UsageError unless it ran in lockstep or in the simulator."""
-    test = build_test(
-        settings, None if replaying.repeats_from_seed(source, settings) else source.pace(settings.world)
-    )
+    source, test = replay.source, replay.build_test()
     began_ns = source.environment.get("began_ns")
     is_lockstep = isinstance(test.world, Lockstep) and isinstance(began_ns, int) and 0 < began_ns < 1 << 62
     if not (source.folder and (is_lockstep or test.world.simulated)):
@@ -187,6 +183,6 @@ def compare(source: Input, result: Result) -> bool:
     screen.note(
         "the replay has gone another way, so you may have seen another state: see what `sunder replay` says"
     )
-    if (history := source.read_history()) and (difference := find_first_difference(history, result.history)):
+    if source.history and (difference := find_first_difference(source.history, result.history)):
         screen.note(f"the first difference: {printable(difference)}")
     return False

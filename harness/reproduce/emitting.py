@@ -19,7 +19,7 @@ from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.reproduce import races, series, variations
 from sunder.harness.reproduce.attempts import Attempt, Original
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps, run_folder
 from sunder.nemeses.schedule import Schedule
@@ -64,7 +64,7 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
     original = Original.of(shrunk.result, [shrunk.wanted] if shrunk.wanted else [], is_shrunk=True)
     end = time.monotonic() + seconds
     schedule = races.multiply(shrunk.schedule, find_world(settings.world))
-    make = original.prepare(Input(name=str(folder), settings=settings, schedule=schedule), settings)
+    make = original.prepare(Replay(Input(name=str(folder), settings=settings, schedule=schedule), settings))
 
     def make_in_time(numbers: Sequence[int]) -> Generator[Attempt]:
         return (make(number)[0] for number in numbers if time.monotonic() < end)

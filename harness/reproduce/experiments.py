@@ -13,15 +13,14 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from sunder.harness.common import progress
-from sunder.harness.config.registry import find_world
-from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import list_harsh_losses
 from sunder.harness.judging.result import AnomalyKey
 from sunder.harness.reproduce.conditions import name_fault
-from sunder.harness.reproduce.inputs import Input, with_families_of
+from sunder.harness.reproduce.inputs import Input, Replay, with_families_of
 from sunder.harness.reproduce.shrinking import edits, excerpts, passes
-from sunder.harness.reproduce.shrinking.oracle import BudgetSpent, Oracle
+from sunder.harness.reproduce.shrinking.budget import Budget, BudgetSpent
+from sunder.harness.reproduce.shrinking.oracle import Oracle, Question
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder
@@ -47,27 +46,24 @@ Group = tuple[TimedFault, ...]
 """A fault, and its heals."""
 
 
-def find_needs(
-    source: Input, settings: Settings, key: AnomalyKey, message: str, budget_seconds: float
-) -> Needs | None:
+def find_needs(replay: Replay, key: AnomalyKey, message: str, budget_seconds: float) -> Needs | None:
     """Returns what is known when the time is over, or after Ctrl-C. Returns None if the anomaly never showed again."""
-    world, end = find_world(settings.world), time.monotonic() + budget_seconds
-    whole = source.pace(settings.world)
+    source, whole, budget = replay.source, replay.schedule, Budget(time.monotonic() + budget_seconds)
     with progress.line() as show:
-        oracle = Oracle(world, key[0], source.identify(key), show, end, end, only=key)
-        s = Shrinker(oracle, source, key, settings, whole, whole.length_ns)
+        question = Question(key[0], source.identify(key), only=key)
+        s = Shrinker.begin(Oracle(replay.world, budget, show), question, replay, key)
         for each, share in REDUCING.items():
-            with s.within(share):
+            with budget.within(share):
                 if s.found is not None or each in passes.OPENING:
                     each(s)
         if s.found is None:
             return None
         groups = excerpts.group_faults(s.best)
-        fragile = [each for each in groups if oracle.recall(edits.without(s.best, each))]
+        fragile = [each for each in groups if s.recall_without(each)]
         experiments = Experiments(
             s, _find_lines(source, whole), s.best.skipped_ticks - whole.skipped_ticks << MOMENT_BITS
         )
-        with s.within(1):
+        with budget.within(1):
             experiments.run()
     needed = {each.line for each in experiments.needed}
     left = {experiments.lines[each[0].order]: each for each in groups}
@@ -75,7 +71,7 @@ def find_needs(
     earlier = source.folder and run_folder.read_optional(source.folder / run_files.NEEDS, list[Needs])
     return Needs(
         anomaly=message,
-        attempts=oracle.count,
+        attempts=budget.attempts,
         settings=next((each.settings for each in earlier or () if each.anomaly == message), dict[str, str]()),
         needed=experiments.needed[::-1],
         unclear=[line for line in others if left[line] in fragile],
@@ -89,7 +85,7 @@ def find_needs(
 
 def _find_lines(source: Input, whole: Schedule) -> dict[int, int]:
     """Maps the `order` of each fault to its line in the history."""
-    history = source.read_history()
+    history = source.history
     played = (pacing.match_schedule(whole, history) or {}) if history and source.was_scheduled else {}
     lines = {event.order: o.index for queue in played.values() for event, o in queue}
     return {each.order: lines.get(each.order, each.order) for each in whole.faults}
@@ -112,18 +108,18 @@ class Experiments:
     """For each time from which choices were drawn anew: how many attempts the control took, or 0 if it failed too rarely."""
 
     def run(self) -> None:
-        s, has_pins = self.s, self.s.oracle.world.pins_choices
         self._try_ext4()
-        groups = excerpts.group_faults(s.best)
-        # The run is the same up to the new choices, so the same kind of failure is evidence enough.
-        s.oracle.only = None if has_pins else s.oracle.only
+        if has_pins := self.s.oracle.world.pins_choices:
+            # The run is the same up to the new choices, so the same kind of failure on any key is evidence enough.
+            self.s = self.s.asking(only=None)
+        s, groups = self.s, excerpts.group_faults(self.s.best)
         times = sorted({*(each[0].time for each in groups), *(each.time for each in s.best.ops[-1:])})
         begin_ns = self._find_control(times if has_pins else [0])
         for group in reversed(groups):
             if begin_ns is not None and group[0].time >= begin_ns:
                 self._test(group, begin_ns)
         if has_pins and not (self.needed or s.best.pins):
-            with s.within(1):
+            with s.budget.within(1):
                 Pinner(s).run()
             if (pins := s.best.pins) and pins.choices != Pins().choices:
                 end_ns = pins.end_ns + self.skipped_ns if pins.end_ns < Pins().end_ns else pins.end_ns
@@ -136,16 +132,15 @@ class Experiments:
     def _try_ext4(self) -> None:
         s = self.s
         if s.found and list_harsh_losses(s.found.result.history):
-            s.oracle.check_time()
+            s.budget.check()
             kinder = replace(s.best, config={**s.best.config, "file_system": "ext4"})
-            self.shows_on_ext4 = bool(
-                s.oracle.once(replace(s.settings, file_system="ext4"), kinder, "with ext4")
-            )
+            on_ext4 = replace(s.settings, file_system="ext4")
+            self.shows_on_ext4 = s.run(kinder, "with ext4", settings=on_ext4) is not None
 
     def _find_control(self, times: Sequence[int]) -> int | None:
         """Returns the earliest of these times from which new choices mostly keep the failure. Spends half of the time."""
         low, high = 0, len(times)
-        with self.s.within(0.5):
+        with self.s.budget.within(0.5):
             while low < high:
                 middle = (low + high) // 2
                 low, high = (low, middle) if self._control(times[middle]) else (middle + 1, high)
@@ -186,6 +181,6 @@ class Experiments:
     def _fails(self, schedule: Schedule, begin_ns: int, number: int, what: str) -> bool:
         """Makes one attempt. From `begin_ns` on, its number decides all random choices."""
         s = self.s
-        s.oracle.check_time()
+        s.budget.check()
         drawn = replace(schedule, pins=Pins(end_ns=begin_ns)) if s.oracle.world.pins_choices else schedule
-        return s.oracle.once(with_families_of(s.settings, drawn), drawn, what, number) is not None
+        return s.run(drawn, what, number, with_families_of(s.settings, drawn)) is not None

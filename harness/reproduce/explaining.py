@@ -31,7 +31,7 @@ def find_decisive(source: Input, events: Sequence[Event]) -> Moment | None:
 
 
 def _examine(source: Input, events: Sequence[Event]) -> tuple[Case, Finding] | None:
-    history, checks = source.read_history(), source.result.checks if source.result else ()
+    history, checks = source.history, source.result.checks if source.result else ()
     found = [(v.checker, each) for v in checks if v.fails for each in v.anomalies]
     if not (history and found):
         return None
@@ -43,9 +43,8 @@ def _examine(source: Input, events: Sequence[Event]) -> tuple[Case, Finding] | N
 
 def prepare_replay(source: Input, own: Mapping[str, Any]) -> tuple[Input, Test]:
     """Adds the user's `own` settings to a run, and builds its test. Raises UsageError if it cannot be repeated."""
-    settings = inputs.settings_in(source, source.settings.world, own)
-    source = inputs.retune(source, own)
-    return source, debugging.prepare(source, settings)
+    replay = inputs.plan_replay(source, own)
+    return replay.source, debugging.prepare(replay)
 
 
 def save_stacks(folder: Path, new: Stacks) -> None:

@@ -1,13 +1,14 @@
 """Reads what the user wants to repeat (a run folder, a capsule, a schedule or a history), and checks that it can be run.
 
-`read` returns an `Input` with the schedule, and `settings_in` the settings for a world. The methods of `Input` serve shrinking,
-except `pace`, which lets a world adapt the schedule.
+There are two steps, and each returns a finished value. `read` parses the files, and returns an `Input`: what has happened.
+`plan_replay` adds the user's choices, and returns a `Replay`: what to run now, and in which world.
 """
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
+from functools import cached_property
 from itertools import chain
 from pathlib import Path
 from typing import Any, cast
@@ -18,12 +19,14 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.build import build_test
 from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import make_test, with_date, world_settings
 from sunder.harness.config.registry import WORLDS, find_world, fitting, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.core.spec.test import Test
+from sunder.harness.core.spec.world import World
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import ResourceLimits
@@ -31,15 +34,14 @@ from sunder.harness.judging.result import AnomalyKey, Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.judging.windows import judge_windows
 from sunder.harness.reproduce import capsule
-from sunder.harness.reproduce.long_runs import read_stretch
+from sunder.harness.reproduce.long_runs import read_excerpt
 from sunder.harness.results import run_folder
 from sunder.history import journal as journals
 from sunder.history import limits
-from sunder.history.history import NEVER, History, Malformed
+from sunder.history.history import History, Malformed
 from sunder.history.op import OWN_SYSTEMS
 from sunder.history.shape import ClientMeta
 from sunder.history.stream import find_windowed_header
-from sunder.nemeses import pacing
 from sunder.nemeses import schedule as schedules
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Disruption
 from sunder.nemeses.schedule import Schedule, TimedOp
@@ -48,7 +50,7 @@ from sunder.workloads.pass_through import PassThrough
 from sunder.workloads.workload import Workload
 
 
-class Input(msgspec.Struct, frozen=True, kw_only=True):
+class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     """A schedule to repeat, and the facts that are known about its original run."""
 
     name: str
@@ -57,14 +59,35 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
     schedule: Schedule
     result: Result | None = None
     """The result of the original run, if it is known."""
+    history: History | None = None
+    """The history of the original run, if it is known. Of a long run, only the part that the schedule repeats."""
     journal: bytes | None = None
-    """The history of the original run, if it has one."""
-    stretch: History | None = None
-    """Instead of `journal`, if the original run was judged while it lasted: the events that the schedule repeats."""
+    """The text of that history, to compare a replay with. None if the run was judged in windows."""
     folder: Path | None = None
     """The run folder that the schedule was read from, if any."""
     environment: dict[str, Any] = {}
     """What the original run has recorded about its code, its inputs and its machine."""
+
+    @classmethod
+    def of_replay(cls, settings: Settings, schedule: Schedule, result: Result) -> Input:
+        """Describes a run in this process that has followed `schedule`."""
+        return cls(
+            name="the replay",
+            settings=settings,
+            schedule=schedule,
+            result=result,
+            history=result.history,
+            environment={"scheduled": True},
+        )
+
+    @cached_property
+    def anomalies(self) -> dict[AnomalyKey, Anomaly]:
+        """The original run's first anomaly with each checker, kind and key."""
+        found: dict[AnomalyKey, Anomaly] = {}
+        for verdict in self.result.checks if self.result else ():
+            for each in verdict.anomalies if verdict.fails else ():
+                found.setdefault((verdict.checker, each.kind, each.key), each)
+        return found
 
     @property
     def was_scheduled(self) -> bool:
@@ -82,11 +105,11 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
 
     def list_anomalies(self, failure: Failure) -> list[AnomalyKey]:
         """Returns the anomalies that show a failure."""
-        return [key for key in self._find_anomalies() if self.identify(key).symptom == failure.symptom]
+        return [key for key in self.anomalies if self.identify(key).symptom == failure.symptom]
 
     def identify(self, key: AnomalyKey) -> Failure:
         """Returns the failure that an anomaly of the original run shows, without marks."""
-        return Failure.of(self.settings.system, key[0], self._find_anomalies()[key])
+        return Failure.of(self.settings.system, key[0], self.anomalies[key])
 
     def choose_failures(self, name: str | None) -> list[Failure]:
         """Returns the failures to look for: the first with this name (checker or checker/kind), or by default all of them.
@@ -103,65 +126,62 @@ class Input(msgspec.Struct, frozen=True, kw_only=True):
             )
         if name is None:
             return known
-        if named := [key for key in self._find_anomalies() if name in (key[0], "/".join(key[:2]))]:
+        if named := [key for key in self.anomalies if name in (key[0], "/".join(key[:2]))]:
             return [self.identify(named[0])]
-        names = dict.fromkeys("/".join(key[:2]) for key in self._find_anomalies())
+        names = dict.fromkeys("/".join(key[:2]) for key in self.anomalies)
         raise UsageError(f"{self.name} shows no {name!r}: choose one of {', '.join(names)}")
-
-    def anomaly(self, failure: AnomalyKey) -> Anomaly | None:
-        """Returns the original run's anomaly with this checker, kind and key.
-
-        If an operation of its witness is part of a larger operation, names the larger one instead. The witness names
-        events by their `order` in the schedule.
-        """
-        found = self._find_anomalies().get(failure)
-        if found is None or (history := self.read_history()) is None:
-            return None
-        whole = {o.index: o.parent for o in history.at(found.witness) if o.parent is not None}
-        orders: dict[int, int] = {}
-        beyond = 0
-        if self.was_scheduled:  # the schedule has the numbers of an earlier history
-            played = pacing.match_schedule(self.schedule, history) or {}
-            orders = {o.index: event.order for queue in played.values() for event, o in queue}
-            beyond = max(orders.values(), default=-1) + 1
-
-        def renumber(indices: Iterable[int]) -> tuple[int, ...]:
-            return tuple(orders.get(index, beyond + index) for index in (whole.get(i, i) for i in indices))
-
-        return replace(found, witness=renumber(found.witness), context=renumber(found.context))
-
-    def find_end_ns(self, failure: AnomalyKey) -> int:
-        """Returns when the witness of an anomaly was complete, or 0 if that is unknown."""
-        history = self.read_history()
-        witness = history.at(self._find_anomalies()[failure].witness) if history else ()
-        return max(((o.complete or o.invoke).time for o in witness), default=0)
-
-    def find_heal_ns(self) -> int:
-        """Returns when the last faults were healed, or NEVER if the run has stopped before that."""
-        history = self.read_history()
-        return history.event(history.phases["heal"]).time if history and "heal" in history.phases else NEVER
-
-    def pace(self, world: str) -> Schedule:
-        """Returns the schedule for a run in this world. It stays as it is if the original run has played it there."""
-        if self.was_scheduled and world == self.settings.world:
-            return self.schedule
-        return find_world(world).pace(self.schedule, self.read_history)
-
-    def read_history(self) -> History | None:
-        return journals.read_journal(self.journal) if self.journal else self.stretch
 
     def check_moment(self, flag: str, seconds: float) -> None:
         """Raises UsageError if the original run has ended by the time that this flag names."""
-        if self.journal and seconds >= (end := journals.read_journal(self.journal).last_ns / 1e9):
+        if self.journal and self.history is not None and seconds >= (end := self.history.last_ns / 1e9):
             raise UsageError(f"{flag} is outside the run: choose a time between 0 and {end:.1f} s")
 
-    def _find_anomalies(self) -> dict[AnomalyKey, Anomaly]:
-        """Returns the first anomaly with each checker, kind and key."""
-        found: dict[AnomalyKey, Anomaly] = {}
-        for verdict in self.result.checks if self.result else ():
-            for each in verdict.anomalies if verdict.fails else ():
-                found.setdefault((verdict.checker, each.kind, each.key), each)
-        return found
+
+class Replay(msgspec.Struct, frozen=True, dict=True):
+    """A saved run, with the settings for repeating it."""
+
+    source: Input
+    settings: Settings
+
+    @property
+    def world(self) -> type[World]:
+        return find_world(self.settings.world)
+
+    @cached_property
+    def schedule(self) -> Schedule:
+        """The schedule, adapted to the speed of the world. It stays as it is if the saved run has followed it there."""
+        source = self.source
+        if source.was_scheduled and self.settings.world == source.settings.world:
+            return source.schedule
+        return self.world.pace(source.schedule, source.history)
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the replay should give the same history as the saved run."""
+        is_same_world = self.settings.world == self.source.settings.world
+        return bool(self.source.folder) and is_same_world and self.world.deterministic
+
+    @property
+    def repeats_from_seed(self) -> bool:
+        """Whether the settings alone repeat the saved run exactly. They do not if that run has followed a schedule."""
+        return self.is_exact and not self.source.was_scheduled
+
+    def build_test(self) -> Test:
+        """Returns the test that repeats the saved run most closely: from its seed if that works, else from its schedule."""
+        return build_test(self.settings, None if self.repeats_from_seed else self.schedule)
+
+
+def plan_replay(source: Input, own: Mapping[str, Any], world: str | None = None) -> Replay:
+    """Prepares a saved run for `world`, by default for its own.
+
+    `own` has the settings that only the user may choose, such as hosts, and options that replace the recorded ones. Raises
+    UsageError if one is missing, or if the schedule cannot be run, for example because it names an unknown node.
+    """
+    settings = _choose_settings(source, world or source.settings.world, own)
+    return Replay(override_tuning(source, own), settings)
+
+
+# Reading
 
 
 def read(path: Path, allowed: ResourceLimits | None = None) -> Input:
@@ -183,7 +203,7 @@ def _read(path: Path) -> Input:
         if schedules.FORMAT.encode() in begin:
             schedule = schedules.load_schedule(path)
             return Input(name=str(path), settings=settings_of(schedule), schedule=schedule)
-        return _history(path)
+        return _read_lone_history(path)
     except Malformed as problem:
         raise UsageError(str(problem)) from None
     except OSError as problem:
@@ -203,29 +223,26 @@ def _read_run_folder(run: run_folder.SavedRun) -> Input:
         _validate(run.settings)
     except UsageError as problem:
         raise _with_code(run, problem) from None
-    # The text of the whole history, or of a very long one only the stretch before its failure.
-    journal, stretch = (None, None) if run.result is None else _read_original(history, run.result)
+    recorded, journal = (None, None) if run.result is None else _read_history(history, run.result)
     if file.is_file():  # only a run that has followed a schedule saves one
         schedule = schedules.load_schedule(file)
     else:
-        schedule = _schedule_in(stretch or journals.read_journal(history)) if run.result else Schedule()
+        schedule = Schedule() if recorded is None else _schedule_in(recorded)
     return Input(
         name=str(run.folder),
         settings=with_families_of(run.settings, schedule),
         schedule=schedule,
         result=run.result,
+        history=recorded,
         journal=journal,
-        stretch=stretch,
         folder=run.folder,
         environment=run.environment,
     )
 
 
-def _read_original(path: Path, result: Result) -> tuple[bytes | None, History | None]:
-    """Returns the `journal` and the `stretch` of an `Input`."""
-    if find_windowed_header(path):
-        return None, read_stretch(path, result)
-    return journals.read_text(path), None
+def _read_history(path: Path, result: Result) -> tuple[History, bytes | None]:
+    """Returns the `history` and the `journal` of an `Input`."""
+    return (read_excerpt(path, result), None) if find_windowed_header(path) else journals.read_with_text(path)
 
 
 def _schedule_in(history: History) -> Schedule:
@@ -236,18 +253,20 @@ def _schedule_in(history: History) -> Schedule:
     return replace(schedule, keys=tuple(dict.fromkeys(keys)))
 
 
-def _history(path: Path) -> Input:
+def _read_lone_history(path: Path) -> Input:
+    """Reads a history without its run folder. It is judged again, because its verdict was in that folder."""
     if find_windowed_header(path):
-        decision, history = judge_windows(path)
+        (decision, history), journal = judge_windows(path), None
     else:
-        decision = judge(history := journals.read_journal(path))
+        history, journal = journals.read_with_text(path)
+        decision = judge(history)
     if history.torn:
         raise UsageError(f"{path} is truncated: {history.torn}: give the run folder instead")
     result = build_result(decision, history)
-    journal, stretch = _read_original(path, result)
-    schedule = _schedule_in(stretch or history)
+    repeated = read_excerpt(path, result) if journal is None else history
+    schedule = _schedule_in(repeated)
     source = Input(name=str(path), settings=settings_of(schedule), schedule=schedule, result=result)
-    return replace(source, journal=journal, stretch=stretch)
+    return replace(source, history=repeated, journal=journal)
 
 
 def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None) -> Input:
@@ -263,8 +282,8 @@ def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None)
         raise UsageError(str(problem)) from None
 
 
-def retune(source: Input, own: Mapping[str, Any]) -> Input:
-    """Writes the user's tuning options into the schedule, whose recorded ones would replace them otherwise."""
+def override_tuning(source: Input, own: Mapping[str, Any]) -> Input:
+    """Writes the user's tuning options into the schedule. Otherwise, its recorded options would win."""
     overrides = {"options": configuration.read(own).get("options", ())}
     settings = configuration.override(source.settings, overrides)
     known, names = options_of_system(settings.system) or {}, dict(overrides["options"])
@@ -276,12 +295,7 @@ def retune(source: Input, own: Mapping[str, Any]) -> Input:
     return replace(source, schedule=replace(source.schedule, config=config))
 
 
-def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
-    """Returns the settings for replaying a saved run in `world`.
-
-    `own` has the settings that only the user may choose, such as hosts. Raises UsageError if one of them is missing, or
-    if the schedule cannot be run, for example because it names an unknown node.
-    """
+def _choose_settings(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
     configuration.must_exist("world", world)
     overrides = configuration.read(own)
     held = dict(source.settings.withheld)
@@ -318,7 +332,7 @@ def settings_in(source: Input, world: str, own: Mapping[str, Any]) -> Settings:
 
 
 def _validate(settings: Settings) -> None:
-    """Checks the settings of a file. If they may lack options that only the user can add, `settings_in` checks the rest."""
+    """Checks the settings of a file. If they may lack options that only the user can add, `plan_replay` checks the rest."""
     if settings.world not in WORLDS:
         raise UsageError(
             f"the run cannot be repeated, because sunder has no world {settings.world!r}: "
@@ -352,7 +366,8 @@ def of_result(result: Result) -> Input:
     if result.folder is not None:
         return read(result.folder)
     source = of_schedule(result.schedule)
-    return replace(source, name="the run", result=result, journal=result.recorded.journal)
+    history, journal = (result.history, result.recorded.journal) if result.recorded.journal else (None, None)
+    return replace(source, name="the run", result=result, history=history, journal=journal)
 
 
 def settings_of(schedule: Schedule) -> Settings:

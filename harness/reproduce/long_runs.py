@@ -22,7 +22,7 @@ FAULTS_BEFORE_NS, FAULTS_AFTER_NS = 20_000_000_000, 40_000_000_000
 """It also has the faults of this time before its first operation, and after its last one."""
 
 
-def read_stretch(path: Path, result: Result) -> History:
+def read_excerpt(path: Path, result: Result) -> History:
     """Returns a short history completely. Of a long one, returns the stretch around the first anomaly, moved to the time 0.
 
     Raises UsageError if a long history has no anomaly, and Malformed if it is damaged.

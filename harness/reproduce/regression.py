@@ -17,7 +17,7 @@ from sunder.harness.reproduce import races
 from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
 from sunder.harness.reproduce.changes import explain_scheduling
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.inputs import of_schedule, retune, settings_in
+from sunder.harness.reproduce.inputs import of_schedule, plan_replay
 from sunder.harness.reproduce.series import Series
 from sunder.harness.reproduce.variations import COUNT
 from sunder.harness.worlds.simulator.world import Simulator
@@ -63,10 +63,9 @@ def replay_in_test(
         raise SkipTest(reason)
     for name in plugins:
         load(str(find_file() or name) if name == FILE else name, is_default=False)
-    source = of_schedule(schedule, world)
-    settings, source = settings_in(source, world, own), retune(source, own)
-    source = replace(source, schedule=races.multiply(source.schedule, kind))
-    run = Original((), unproved, ineffective, broken).prepare(source, settings)
+    replay = plan_replay(of_schedule(schedule, world), own)
+    source = replace(replay.source, schedule=races.multiply(replay.source.schedule, kind))
+    run = Original((), unproved, ineffective, broken).prepare(replace(replay, source=source))
     results: dict[int, Result] = {}
 
     def make(numbers: Sequence[int]) -> Generator[Attempt]:

@@ -41,8 +41,8 @@ def rebuilt() -> Generator[None]:
 
 
 def check_survival(source: inputs.Input, options: list[str]) -> str:
-    settings = inputs.settings_in(source, "lockstep", {"options": ",".join(options) or None})
-    result = run_settings(settings, source.pace("lockstep"))
+    replay = inputs.plan_replay(source, {"options": ",".join(options) or None}, "lockstep")
+    result = run_settings(replay.settings, replay.schedule)
     return "survives" if result.failures & {*source.list_anomalies(source.list_failures()[0])} else "LOST"
 
 

@@ -302,16 +302,14 @@ def _experiment(
     world, key = find_world(source.settings.world), (verdict.checker, anomaly.kind, anomaly.key)
     if not world.deterministic:
         raise UsageError(f"runs {world.where} do not repeat exactly: use `sunder shrink`")
-    if source.anomaly(key) is None:
+    if key not in source.anomalies:
         raise UsageError("the run itself was judged without this anomaly")
-    settings = inputs.settings_in(source, world.name, own)
+    replay = inputs.plan_replay(source, own)
     note_changes(source)
     screen.note(f"experimenting {world.where} for at most {seconds:.0f} s; Ctrl-C shows what is known so far")
     try:
         with _confining(saved, allowed, 2 * seconds):
-            found = experiments.find_needs(
-                inputs.retune(source, own), settings, key, anomaly.message, seconds
-            )
+            found = experiments.find_needs(replay, key, anomaly.message, seconds)
     except TimeIsUp:
         raise UsageError("one attempt takes longer than the budget: raise --budget") from None
     if found is None:

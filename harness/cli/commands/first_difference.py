@@ -16,11 +16,10 @@ from sunder.harness.cli.options import FILE, count_option, with_memory_limit, wi
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, scratch, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.config.build import build_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.core import execution
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.reproduce import inputs, replaying
+from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.changes import note_changed_inputs
 from sunder.harness.worlds.lockstep.world import Lockstep
 from sunder.lockstep import BEGIN_NS, TRACE
@@ -45,10 +44,7 @@ def first_difference(run: Path, times: int, allowed: ResourceLimits, **own: Any)
     source = inputs.read(run, allowed)
     if source.folder is None or not issubclass(find_world(source.settings.world), Lockstep):
         raise UsageError(f"{run} is no run in lockstep: give the folder of one")
-    settings = inputs.settings_in(source, source.settings.world, own)
-    test = build_test(
-        settings, None if replaying.repeats_from_seed(source, settings) else source.pace(settings.world)
-    )
+    test = inputs.plan_replay(source, own).build_test()
     with scratch.folder("difference") as folder:
         first = next(iter(test.world.find_evidence(source.folder)), None)
         for number in range(max(1, times) + (first is None)):

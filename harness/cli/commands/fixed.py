@@ -200,7 +200,7 @@ def _list_gone(
 
 def _read_original(source: inputs.Input) -> Attempt:
     assert source.result is not None, source.name
-    result = structs.replace(source.result, history=source.read_history() or source.result.history)
+    result = structs.replace(source.result, history=source.history or source.result.history)
     attempt = Original((), (), ()).judge(ORIGINAL, result)
     return structs.replace(attempt, folder=".")
 
@@ -328,7 +328,7 @@ class Builds:
             yield from repeater.repeat(build, own, numbers)
 
         if not build.variables:  # a compose file may need them
-            inputs.settings_in(self.source, own.get("world", self.source.settings.world), own)
+            inputs.plan_replay(self.source, own, own.get("world"))
         # Files and images can change and keep their names. So only the user knows that old attempts still count.
         key = series.make_key(name, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
         saved = series.read_series(repeater.run, own.get("world", ""))

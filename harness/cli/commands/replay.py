@@ -83,8 +83,8 @@ def replay(
     if dry_run:
         screen.lines(encode_schedule(source.schedule).decode().rstrip())
         return exits.VALID
-    settings = inputs.settings_in(source, world or source.settings.world, own)
-    source = inputs.retune(source, own)  # the user's `--option` replaces the recorded one
+    planned = inputs.plan_replay(source, own, world)
+    settings = planned.settings
     if settings.planted_bug is not None and apply.current() is None:
         # A planted bug is a patch, so this whole command starts again with a patched copy of the store.
         return running.repeat_with_bug(settings.planted_bug)
@@ -92,16 +92,12 @@ def replay(
     if until is not None and branches is not None:
         moment = positive_seconds("--until", until)
         seeds = seeds_of(int(branches) if branches.isdecimal() else branches, "--branches")
-        return run_branches(replaying.prepare_branches(source, settings, moment, seeds), settings.runs)
-    result = replaying.replay(
-        source,
-        settings,
-        times=times,
-        saves=True,
-        seconds_max=resource_limits.SECONDS if time is None else positive_seconds("--time", time),
-        allowed=allowed,
-        watch=running.watch_run,
+        return run_branches(replaying.prepare_branches(planned, moment, seeds), settings.runs)
+    seconds_max = resource_limits.SECONDS if time is None else positive_seconds("--time", time)
+    runner = replaying.Runner(
+        planned, saves=True, seconds_max=seconds_max, allowed=allowed, watch=running.watch_run
     )
+    result = replaying.reproduce(runner, times)
     last = {"report": str(result.folder / run_files.REPORT)} if result.folder else {}
     if as_json:
         screen.json(output.project(result, output.REPLAY))

@@ -199,12 +199,11 @@ class World:
         return here()
 
     @classmethod
-    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+    def pace(cls, schedule: Schedule, history: History | None) -> Schedule:
         """Prepares the schedule of a recorded run for this world, where its events may take longer.
 
         Each event then waits for those that had ended before it began.
         """
-        history = read_history()
         return loosen(schedule) if history is None else order_schedule(loosen(schedule), history)
 
     @classmethod

@@ -1,9 +1,17 @@
 """Finds the smallest schedule that shows a failure of a saved run. `sunder shrink` and campaigns call `shrink`.
 
-The passes are the same in every world (passes.py). They make candidates (guesses.py, excerpts.py, edits.py). The shrinker
-takes only simpler ones (shrinker.py), and the oracle runs them (oracle.py). Last, pinning.py makes a rare failure frequent.
-The world only says how to repeat a schedule, how often, and what an attempt may leave out.
-A hang is first shrunk with short waits (waits.py).
+The passes (passes.py) make candidates with guesses.py, excerpts.py and edits.py. The shrinker (shrinker.py) takes only
+simpler ones, and asks the oracle (oracle.py) whether they still fail. The passes are the same in every world. A world only
+says how to repeat a schedule, how often, and what an attempt may leave out.
+
+A search has up to five stages, which `_search` lists. A stage takes a shrinker, and returns one with its results. If it
+needs another kind of run, it asks another `Question`, on its own copy of the shrinker.
+
+1. A hang is shrunk with short waits, because each full wait takes long (waits.py).
+2. For a campaign, complete runs find the conditions of the bug: its kinds of faults, and its settings.
+3. All passes remove events. Their runs are abridged, where the world can do that.
+4. A complete run confirms the result.
+5. If new seeds rarely show the failure, pinning.py fixes the random choices that cause it.
 """
 
 import time
@@ -19,38 +27,40 @@ from sunder.checkers.health.episodes import timeline_of
 from sunder.harness.common import progress, screen
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
-from sunder.harness.config.registry import DATABASES, find_world, fitting
+from sunder.harness.config.registry import DATABASES, fitting
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
-from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import find_conditions
+from sunder.harness.reproduce.inputs import Input, Replay, plan_replay
 from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.shrinking import passes, waits
-from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle
+from sunder.harness.reproduce.shrinking.budget import Budget
+from sunder.harness.reproduce.shrinking.oracle import ATTEMPTS_MIN, Failing, Oracle, Question
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder, shrunk_runs
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report.why.needs import Needs
+from sunder.harness.results.wording import count
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.nemeses.schedule import Schedule
 
-FREQUENCY_SHARE, PINNING_ATTEMPTS_MIN = 0.2, 5
-"""The share of the time for making the smallest schedule fail with most seeds, if so many attempts fit into it."""
+PINNING_SHARE, PINNING_ATTEMPTS_MIN = 0.2, 5
+"""The share of the time that is reserved for pinning. If fewer attempts than this fit into it, the passes get it instead."""
 
-NEEDS_SHARE = 2 / 3
-"""The share of a campaign's time for finding out what a failure needs."""
+CONDITIONS_SHARE = 2 / 3
+"""The share of a campaign's time for finding the conditions of a bug."""
 
 SHORT_WAITS_SHARE = 0.9
 """The share of the time in which the candidates for a hang get short waits."""
 
 GUESSES_FACTOR = 1 / 8
-"""Once a schedule has failed again, guesses get only this much of their share."""
+"""Once a schedule has failed again, the passes that guess get only this fraction of their usual time."""
 
 SHRINKING_SHARE = 0.9
-"""While a sweep leaves less than this share of the events, the next one begins without polishing."""
+"""If a sweep has left less than this share of the events, the next sweep begins at once, without the polishing passes."""
 
 SIMULATOR_SEEDS = 8
 """With how many seeds the simulator tries a run that has failed in another world."""
@@ -69,21 +79,21 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     """The failure that this anomaly shows."""
     minimal: bool = False
     """Whether every event is known to be needed."""
-    knows_needs: bool = False
+    knows_conditions: bool = False
     """Whether each kind of fault and each setting is known to be needed."""
     needed_settings: dict[str, str] = {}
-    """The settings whose default has lost the failure, with their values."""
+    """The settings that the failure has disappeared without, with their values."""
     instead: Sequence[str] = ()
-    """What happens without each of `schedule.events`, or "" if that was not tried."""
+    """What happens without each of `schedule.events`. It is empty unless that is known for all of them."""
     interrupted: bool = False
     why: str = ""
     """What happened instead of the failure, if it did not appear again."""
     is_rare: bool = False
-    """Whether new seeds miss the failure, and no pins were found that make it frequent."""
+    """Whether new seeds miss the failure, and pinning has not made it frequent."""
 
 
 def shrink(
-    source: inputs.Input,
+    source: Input,
     own: Mapping[str, Any],
     wanted: Sequence[Failure],
     budget_seconds: float,
@@ -98,10 +108,10 @@ def shrink(
     run moves to the simulator, it may show a later one. Raises UsageError if the run is impossible. After
     `budget_seconds`, the search ends. After an interrupt, returns the smallest schedule so far.
 
-    A campaign must above all know what a failure needs. It gives `operations_seconds`, the time for all that follows.
-    It also gives `others`, which keeps the runs that fail in another way.
+    A campaign tells bugs apart by their conditions, so it wants these first. It passes `operations_seconds`: how long to
+    remove events once the conditions are known. It also passes `others`, which saves the runs that fail in another way.
     """
-    end = time.monotonic() + budget_seconds
+    budget = Budget(time.monotonic() + budget_seconds)
     can_simulate = not needs_real_nodes(DATABASES[source.settings.system])
     first = world or (Simulator.name if can_simulate else source.settings.world)
     if first == Simulator.name != source.settings.world:
@@ -111,26 +121,25 @@ def shrink(
             screen.note(
                 f"the simulator shows {'/'.join(moved.failure[:2])} too, so sunder shrinks the run there"
             )
-            there = moved.as_input()
-            return _search(there, settings, there.identify(moved.failure), end, operations_seconds, others)
+            there = Input.of_replay(settings, moved.schedule, moved.result)
+            failure = there.identify(moved.failure)
+            return _search(Replay(there, settings), failure, budget, operations_seconds, others)
         if world:
             return settings, Shrunk(schedule=source.schedule, attempts=SIMULATOR_SEEDS, why=moved)
         screen.note(f"the simulator does not show the failure: {moved}")
-    settings = inputs.settings_in(source, world or source.settings.world, own)
-    return _search(inputs.retune(source, own), settings, wanted[0], end, operations_seconds, others)
+    return _search(plan_replay(source, own, world), wanted[0], budget, operations_seconds, others)
 
 
 def _move_to_simulator(
-    source: inputs.Input, own: Mapping[str, Any], wanted: Sequence[AnomalyKey]
+    source: Input, own: Mapping[str, Any], wanted: Sequence[AnomalyKey]
 ) -> tuple[Settings, Failing | str]:
     """Returns the simulator's settings, and a run there that fails in one of the `wanted` ways, or what happens instead."""
     # Leave out options that the simulator does not have, such as `upgrade_to`.
     options = fitting(configuration.read(own).get("options", ()), source.settings.system, Simulator.name)
-    here = {"runs": own.get("runs"), "options": dict(options)}
-    settings, whole = inputs.settings_in(source, Simulator.name, here), inputs.retune(source, here).schedule
-    kinds, message = [failure[:2] for failure in wanted], ""
+    replay = plan_replay(source, {"runs": own.get("runs"), "options": dict(options)}, Simulator.name)
+    settings, kinds, message = replay.settings, [failure[:2] for failure in wanted], ""
     for number in range(SIMULATOR_SEEDS):
-        result = run_settings(settings, schedule := Simulator.repeat(whole, number))
+        result = run_settings(settings, schedule := Simulator.repeat(replay.schedule, number))
         if alike := [failure for failure in result.failures if failure[:2] in kinds]:
             failure = min(alike, key=lambda each: (kinds.index(each[:2]), each not in wanted, str(each)))
             return settings, Failing(settings, schedule, result, failure)
@@ -139,179 +148,206 @@ def _move_to_simulator(
 
 
 def _search(
-    source: inputs.Input,
-    settings: Settings,
+    replay: Replay,
     wanted: Failure,
-    end: float,
+    budget: Budget,
     operations_seconds: float | None,
     others: OtherFailures | None,
 ) -> tuple[Settings, Shrunk]:
-    """Shrinks a run in the world of these settings, until the time `end` on the monotonic clock."""
-    began, world = time.monotonic(), find_world(settings.world)
-    screen.note(f"shrinking {world.where} for at most {max(1.0, end - began):.0f} s")
+    """Runs the stages in the world of `replay`."""
+    began, world = time.monotonic(), replay.world
+    screen.note(f"shrinking {world.where} for at most {max(1.0, budget.end - began):.0f} s")
+    pinning_seconds = PINNING_SHARE * (budget.end - began) if world.pins_choices else 0
+    deadline = budget.end - pinning_seconds
     with progress.line() as show:
-        anomalies = source.list_anomalies(wanted)
-        key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
-        oracle = Oracle(
-            world, key[0], replace(source.identify(key), marks=wanted.marks), show, end, end, others
-        )
-        reserve_seconds = FREQUENCY_SHARE * (end - began) if world.pins_choices else 0
-        oracle.until = end - reserve_seconds
-        whole = source.pace(settings.world)
-        if whole.pins and not whole.pins.attempt:  # a smaller schedule needs other pins
-            whole = replace(whole, pins=None)
-        s = Shrinker(oracle, source, key, settings, whole, whole.length_ns)
-        history = source.read_history() if world.pacing.records_timing and not whole.pins else None
-        if history and waits.has_waited(s.test, history):
-            _reduce_with_short_waits(s, operations_seconds)
-        if operations_seconds is not None and s.knows_needs:
-            oracle.until = 0  # its time for single operations is over too
+        s = _begin(Oracle(world, budget, show, others), replay, wanted)
+        if _is_hang(s):
+            s = _reduce_with_short_waits(s, deadline, operations_seconds)
+        if operations_seconds is not None and s.knows_conditions:
+            deadline = 0  # the stage with short waits has already spent `operations_seconds`
         elif operations_seconds is not None:
-            _find_needs_first(s, operations_seconds)
-        before = copy(s)
-        oracle.passed.clear()  # they have passed in another kind of run
-        _reduce(s)
-        if operations_seconds is None and 0 < reserve_seconds < PINNING_ATTEMPTS_MIN * oracle.last_seconds:
-            oracle.until = 0 if s.interrupted else end
-            _reduce(s)
-        instead = s.explain_events()
-        if not _confirm(s):  # only abridged runs fail, so begin again without them
-            s, before.interrupted = before, s.interrupted
-            oracle.passed.clear()
-            _reduce(s)
-            instead = s.explain_events()
-        oracle.until = end if operations_seconds is None else min(end, time.monotonic() + reserve_seconds)
-        is_minimal = s.found is not None and len(instead) == len(s.best.events)
-        is_rare = world.pins_choices and not _make_frequent(s)
+            s, deadline = _find_conditions(s, deadline, operations_seconds)
+        unreduced, s = s, _reduce(s, deadline)
+        is_pinning_hopeless = 0 < pinning_seconds < PINNING_ATTEMPTS_MIN * budget.last_attempt_seconds
+        if operations_seconds is None and is_pinning_hopeless:
+            s = _reduce(s, deadline := budget.end)
+        s, instead = _confirm(s, unreduced, deadline)
+        deadline = budget.end if operations_seconds is None else time.monotonic() + pinning_seconds
+        s, is_rare = _pin(s, deadline)
     tuning = find_conditions(s.settings, s.best).tuning
     return s.settings, Shrunk(
         schedule=s.best,
-        attempts=oracle.count,
+        attempts=budget.attempts,
         result=s.found and s.found.result,
         failure=s.failure,
-        wanted=oracle.wanted,
-        minimal=is_minimal,
+        wanted=s.question.wanted,
+        minimal=s.found is not None and len(instead) == len(s.best.events),
         is_rare=is_rare,
-        knows_needs=s.knows_needs,
+        knows_conditions=s.knows_conditions,
         needed_settings={name: value for name, value in tuning.items() if name in s.needed_settings},
         instead=instead,
-        interrupted=s.interrupted,
-        why=f"it failed in none of {oracle.count} attempts in {time.monotonic() - began:.0f} s",
+        interrupted=budget.is_interrupted,
+        why=f"it did not fail again in {count(budget.attempts, 'attempt')} ({time.monotonic() - began:.0f} s)",
     )
 
 
-def _reduce_with_short_waits(s: Shrinker, operations_seconds: float | None) -> None:
-    """Shrinks a copy whose runs wait only briefly. `s` takes a result only if it also fails with the full waits.
+def _begin(oracle: Oracle, replay: Replay, wanted: Failure) -> Shrinker:
+    """Starts with the whole run, and with the anomaly that is most like the wanted failure."""
+    source = replay.source
+    anomalies = source.list_anomalies(wanted)
+    key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
+    s = Shrinker.begin(
+        oracle, Question(key[0], replace(source.identify(key), marks=wanted.marks)), replay, key
+    )
+    # Attempt 0 is the same run without its pins, and a smaller schedule would need other ones.
+    if s.best.pins and not s.best.pins.attempt:
+        s.best = replace(s.best, pins=None)
+    return s
 
-    If the smallest one does not, it only recovers slowly. Then an earlier one may still show the hang.
+
+def _is_hang(s: Shrinker) -> bool:
+    """Whether the run has spent a full wait for a recovery, in a world whose schedules contain such waits."""
+    has_waits = s.oracle.world.pacing.records_timing and not s.best.pins
+    return has_waits and s.witness is not None and waits.has_waited(s.test, s.witness.history)
+
+
+def _reduce_with_short_waits(s: Shrinker, deadline: float, operations_seconds: float | None) -> Shrinker:
+    """Shrinks a draft whose runs wait only briefly for a recovery. Keeps a result only if it also fails with full waits.
+
+    The smallest draft may show only a slow recovery, and no hang. Then earlier, larger drafts are tried.
     """
-    oracle, test, draft = s.oracle, s.test, copy(s)
-    oracle.is_impatient = True
-    with draft.within(SHORT_WAITS_SHARE):
+    s, draft, test, budget = copy(s), s.asking(has_short_waits=True), s.test, s.budget
+    with budget.until(deadline), budget.within(SHORT_WAITS_SHARE):
         if draft.consider(waits.shorten(passes.end_with_witness(s), test), "short waits"):
+            draft_deadline = budget.step_end
             if operations_seconds is not None:
-                _find_needs_first(draft, operations_seconds)
-            _reduce(draft)
-    oracle.is_impatient = oracle.tries_other_seeds = False
-    count, s.futile = len(draft.trail), draft.futile
-    with s.within(1):
-        while count:
-            settings, schedule = draft.trail[count - 1]
-            if s.accept(oracle.once(settings, waits.lengthen(schedule, test), "the full waits")):
+                draft, draft_deadline = _find_conditions(draft, draft_deadline, operations_seconds)
+            draft = _reduce(draft, draft_deadline)
+    s = s.asking(wanted=draft.question.wanted)
+    place, s.futile = len(draft.trail), draft.futile
+    with budget.until(deadline):
+        while place:
+            settings, schedule = draft.trail[place - 1]
+            if s.accept(s.run(waits.lengthen(schedule, test), "the full waits", settings=settings)):
                 break
-            count //= 2
-            oracle.check_time()
-    if s.found and count == len(draft.trail):
-        s.knows_needs, s.needed_settings = draft.knows_needs, draft.needed_settings
-    s.interrupted |= draft.interrupted
+            place //= 2
+            budget.check()
+    if s.found and place == len(draft.trail):
+        s.knows_conditions, s.needed_settings = draft.knows_conditions, draft.needed_settings
+    return s
 
 
-def _find_needs_first(s: Shrinker, rest_seconds: float) -> None:
-    """Finds the kinds of faults and the settings that the bug needs. Then leaves `rest_seconds` for all else.
+def _find_conditions(s: Shrinker, deadline: float, operations_seconds: float) -> tuple[Shrinker, float]:
+    """Finds the kinds of faults and the settings that the bug needs. Also returns the deadline for removing events.
 
-    While all operations are there, the bug has many chances to show. In a tiny schedule, any fault may seem needed
-    only because it shifts the timing.
+    This comes first, because the bug has many chances to show while all operations are there. In a tiny schedule, any
+    fault may seem needed only because it shifts the timing.
     """
-    oracle = s.oracle
-    oracle.is_thorough = True
-    with s.within(NEEDS_SHARE):
-        with s.within(passes.OPENING[passes.keep_rounds]):
+    s, budget = s.asking(is_thorough=True), s.budget
+    with budget.until(deadline), budget.within(CONDITIONS_SHARE):
+        with budget.within(passes.OPENING[passes.keep_rounds]):
             passes.keep_rounds(s)
         if not s.found:
             passes.cut_after_witness(s)
         passes.keep_all(s)
         if s.found:
-            passes.find_needs(s)
-            s.knows_needs = True
+            passes.simplify_conditions(s)
+            s.knows_conditions = True
             passes.remove_other_failures(s)
             passes.remove_nodes(s)
-    oracle.is_thorough = False
-    if s.source is not None:  # it may have lost its data in another way
-        oracle.wanted = replace(s.source.identify(s.failure), marks=oracle.wanted.marks)
-    if s.knows_needs:
-        oracle.until = min(oracle.until, time.monotonic() + rest_seconds)
+    wanted = s.question.wanted
+    if s.found:  # the smaller run may have lost its data in another way
+        wanted = replace(Failure.of(wanted.system, s.failure[0], s.found.anomaly), marks=wanted.marks)
+    if s.knows_conditions:
+        deadline = min(deadline, time.monotonic() + operations_seconds)
+    return s.asking(is_thorough=False, wanted=wanted), deadline
 
 
-def _reduce(s: Shrinker) -> None:
-    """Runs all passes again and again, until they have no new candidate, or the time is over."""
-    oracle = s.oracle
-    with s.within(1):
-        _try_abridging(s)
+def _reduce(s: Shrinker, deadline: float) -> Shrinker:
+    """Repeats all passes until they have no new candidate, or the time is over.
+
+    In a deterministic world, a candidate first gets one seed. When a sweep gains nothing, candidates get several.
+    """
+    s, budget = copy(s), s.budget
+    with budget.until(deadline):
+        s = _test_abridging(s)
         while s.found or s.sweep < ATTEMPTS_MIN:
-            best, count = s.best, oracle.count
-            for each, share in (passes.OPENING | passes.REDUCING | passes.POLISHING).items():
-                if each in passes.POLISHING and len(s.best.events) < SHRINKING_SHARE * len(best.events):
-                    break
-                if each in s.futile or not (s.found or each in passes.OPENING):
-                    continue
-                oracle.check_time()
-                is_optional, before = each in passes.GUESSES and s.found is not None, s.best
-                with s.within(share * GUESSES_FACTOR if is_optional else share):
-                    each(s)
-                if is_optional and s.best is before:
-                    s.futile |= {each}
-            if oracle.count == count and oracle.tries_other_seeds:
-                s.knows_needs |= bool(s.explain_events()) or not s.best.events
-                return
-            oracle.tries_other_seeds |= s.best is best
+            best, attempts = s.best, budget.attempts
+            _sweep(s)
+            if budget.attempts == attempts and s.question.tries_other_seeds:
+                s.knows_conditions |= bool(s.explain_events()) or not s.best.events
+                break
             s.sweep += s.best is not best or not s.found
+            if s.best is best:
+                s = s.asking(tries_other_seeds=True)
+    return s
 
 
-def _try_abridging(s: Shrinker) -> None:
-    """If abridged runs have no witness, they may also miss the failure. So one must show it before they are trusted."""
-    if s.oracle.abridges and not s.test.world.abridge(s.test, s.failure[0]).observes:
-        s.oracle.check_time()
-        hint = s.oracle.once(s.settings, s.best, "the whole run")
-        s.oracle.abridges, s.found = hint is not None, s.found or hint
-        s.oracle.passed.clear()
+def _sweep(s: Shrinker) -> None:
+    """Runs each pass once, with its share of the time."""
+    size = len(s.best.events)
+    for each, share in (passes.OPENING | passes.REDUCING | passes.POLISHING).items():
+        if each in passes.POLISHING and len(s.best.events) < SHRINKING_SHARE * size:
+            return
+        if each in s.futile or not (s.found or each in passes.OPENING):
+            continue
+        s.budget.check()
+        is_optional, before = each in passes.GUESSES and s.found is not None, s.best
+        with s.budget.within(share * GUESSES_FACTOR if is_optional else share):
+            each(s)
+        if is_optional and s.best is before:
+            s.futile |= {each}
 
 
-def _confirm(s: Shrinker) -> bool:
-    """Repeats the best schedule in a complete run, as its regression test will. False if its result is of no use."""
-    s.oracle.abridges, found = False, s.found
-    if found is None or not found.is_abridged or (s.interrupted and found.has_witness):
-        return True
-    with s.within(1):
+def _test_abridging(s: Shrinker) -> Shrinker:
+    """Returns a shrinker that makes complete runs, if an abridged run misses the failure.
+
+    That is possible only if abridged runs record too little for a witness.
+    """
+    if not s.question.abridges or s.test.world.abridge(s.test, s.failure[0]).observes:
+        return s
+    s.budget.check()
+    if (hint := s.run(s.best, "the whole run")) is None:
+        return s.asking(abridges=False)
+    s.found = s.found or hint
+    return s
+
+
+def _confirm(s: Shrinker, unreduced: Shrinker, deadline: float) -> tuple[Shrinker, list[str]]:
+    """Repeats the best schedule in a complete run, as its regression test will. Also returns `Shrunk.instead`.
+
+    If only abridged runs fail, and they have no witness, starts again from `unreduced` with complete runs.
+    """
+    instead, found, s = s.explain_events(), s.found, s.asking(abridges=False)
+    if found is None or not found.is_abridged or (s.budget.is_interrupted and found.has_witness):
+        return s, instead
+    with s.budget.until(deadline):
         for number in range(min(ATTEMPTS_MIN, s.oracle.world.attempts_max)):
-            if s.accept(s.oracle.once(s.settings, s.best, "a complete run", number)):
-                return True
-            s.oracle.check_time()
-    return found.has_witness
+            if s.accept(s.run(s.best, "a complete run", number)):
+                return s, instead
+            s.budget.check()
+    if found.has_witness:
+        return s, instead
+    s = _reduce(unreduced.asking(abridges=False, tries_other_seeds=s.question.tries_other_seeds), deadline)
+    return s, s.explain_events()
 
 
-def _make_frequent(s: Shrinker) -> bool:
-    """Returns False if the failure stays rare. A run that has itself drawn choices anew needs its pins, and keeps them."""
-    if s.found is None or s.best.pins or s.interrupted:
-        return True
-    s.oracle.abridges, pinner = True, Pinner(s)
-    with s.within(1):
+def _pin(s: Shrinker, deadline: float) -> tuple[Shrinker, bool]:
+    """Makes a rare failure frequent, in a world that can pin random choices. Also returns whether it stays rare.
+
+    A schedule that already has pins needs them to fail, so it keeps them.
+    """
+    if not s.oracle.world.pins_choices or s.found is None or s.best.pins or s.budget.is_interrupted:
+        return s, False
+    found, pinner = s.found, Pinner(s := s.asking(abridges=True))
+    with s.budget.until(deadline):
         pinner.run()
-    # Pins do not change the run with the original seed.
-    s.found = replace(s.found, result=replace(s.found.result, repeated=s.best))
-    return not pinner.is_rare
+    # Pins do not change the run with the original seed, so its result is still true.
+    s.found = replace(found, result=replace(found.result, repeated=s.best))
+    return s, pinner.is_rare
 
 
-def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path | None = None) -> Recording:
+def save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path | None = None) -> Recording:
     """Writes the run folder of a shrunk run, by default a new one. `source` is the original run."""
     assert shrunk.result is not None, shrunk
     recording = Recording.begin(replace(settings, seed=shrunk.result.seed), repeats="small", folder=folder)
@@ -322,13 +358,16 @@ def save(source: inputs.Input, settings: Settings, shrunk: Shrunk, folder: Path 
         shrunk_runs.ORIGINAL: original,
         run_folder.FAILURE: failure,
     }
-    more = {run_files.NEEDS: msgspec.json.encode(_list_needs(shrunk))} if shrunk.needed_settings else {}
+    more = {run_files.NEEDS: msgspec.json.encode(_list_causes(shrunk))} if shrunk.needed_settings else {}
     recording.report(recording.save(shrunk.result, more))
     return recording
 
 
-def _list_needs(shrunk: Shrunk) -> list[Needs]:
-    """Returns what shrinking has shown about the anomaly that it has kept. No control has tested its faults."""
+def _list_causes(shrunk: Shrunk) -> list[Needs]:
+    """Returns the settings that the remaining anomaly needs, for its report.
+
+    No fault is listed as needed, because only the controlled experiments of `sunder explain` prove that.
+    """
     assert shrunk.result is not None, shrunk
     faults = [op.index for op in timeline_of(shrunk.result.history).causes]
     return [

@@ -51,40 +51,42 @@ T = TypeVar("T")
 
 def guess_later_start(s: Shrinker) -> None:
     if s.oracle.world.pacing.records_timing:
-        part, is_hang = end_with_witness(s), s.oracle.is_impatient
-        _guess(s, excerpts.list_tails(s.test, part, s.anomaly, s.sweep, is_hang=is_hang))
+        anomaly, is_hang = s.witness and s.witness.anomaly, s.question.has_short_waits
+        _guess(s, excerpts.list_tails(s.test, end_with_witness(s), anomaly, s.sweep, is_hang=is_hang))
 
 
 def cut_after_witness(s: Shrinker) -> None:
     """This hardly ever loses the failure in a world that repeats exactly. In others, guesses are a cheaper start."""
-    if s.oracle.world.deterministic and s.source:
+    if s.oracle.world.deterministic and s.witness:
         s.consider(end_with_witness(s), "without the later events")
 
 
 def end_with_witness(s: Shrinker) -> Schedule:
     """Returns the best schedule without what comes after the proof of its failure."""
-    if not (s.source and (end_ns := s.source.find_end_ns(s.failure))):
+    if not (s.witness and (end_ns := s.witness.end_ns)):
         return s.best
     cut, key, checker = edits.cut(s.best, end_ns), s.failure[2], find_checker(s.failure[0])
     if not s.oracle.world.pacing.records_timing:
         return cut
-    if end_ns <= s.source.find_heal_ns():  # but only the final reads tell a lost write from a stale read
-        return replace(cut, fails_fast=can_judge_early(checker, s.failure[1]) and not s.oracle.wanted.is_loss)
+    if end_ns <= s.witness.heal_ns:  # but only the final reads tell a lost write from a stale read
+        return replace(
+            cut, fails_fast=can_judge_early(checker, s.failure[1]) and not s.question.wanted.is_loss
+        )
     # If the cluster does not recover, each examination and each final read takes long.
     cut = edits.remove_last_settle(cut)
     return replace(cut, keys=(key,)) if isinstance(key, str) and any(o.key == key for o in cut.ops) else cut
 
 
 def guess_witness(s: Shrinker) -> None:
-    if s.source and (anomaly := s.anomaly):
-        history = s.source.read_history()
-        moved = excerpts.list_excerpts(s.test, s.best, history, anomaly) if history else []
+    if s.witness:
+        anomaly = s.witness.anomaly
+        moved = excerpts.list_excerpts(s.test, s.best, s.witness.history, anomaly)
         _guess(s, filter(None, chain(*zip_longest(moved, Guesses(s.best, anomaly).of_witness()))))
 
 
 def guess_neighbours(s: Shrinker) -> None:
-    if anomaly := s.anomaly:
-        _guess(s, Guesses(s.best, anomaly).of_neighbours())
+    if s.witness:
+        _guess(s, Guesses(s.best, s.witness.anomaly).of_neighbours())
 
 
 def _guess(s: Shrinker, guesses: Iterable[Schedule]) -> None:
@@ -94,8 +96,8 @@ def _guess(s: Shrinker, guesses: Iterable[Schedule]) -> None:
 
 
 def keep_rounds(s: Shrinker) -> None:
-    if s.found is None and (anomaly := s.anomaly):
-        any(s.consider(each, "fewer rounds") for each in select_rounds(s.best, anomaly))
+    if s.found is None and s.witness:
+        any(s.consider(each, "fewer rounds") for each in select_rounds(s.best, s.witness.anomaly))
 
 
 def keep_all(s: Shrinker) -> None:
@@ -104,7 +106,7 @@ def keep_all(s: Shrinker) -> None:
 
 def cut_by_halves(s: Shrinker) -> None:
     """The harm may come long before its proof. Halves the events after the witness, until the failure is lost."""
-    if s.oracle.world.pacing.records_timing and not s.oracle.wanted.is_loss:
+    if s.oracle.world.pacing.records_timing and not s.question.wanted.is_loss:
         return  # attempts are dear there, and other harm is mostly recent
     proof = s.found.proof if s.found else {}
     later = [*takewhile(lambda each: each.order not in proof, reversed(edits.in_order(s.best)))]
@@ -116,7 +118,7 @@ def end_sooner(s: Shrinker) -> None:
     s.consider(edits.remove_last_settle(s.best), "without the last examination")
     end, last = s.best.end, max((e.time for e in s.best.events), default=0)
     times = (last, last + (end - last) // 4, last + (end - last) // 2)
-    if s.oracle.tries_other_seeds or end - last > end // 10:  # a small gain can wait
+    if s.question.tries_other_seeds or end - last > end // 10:  # a small gain can wait
         any(s.consider(replace(s.best, end=each), "an earlier end") for each in times)
 
 
@@ -210,7 +212,7 @@ def remove_most(
 # What the failure needs
 
 
-def find_needs(s: Shrinker) -> None:
+def simplify_conditions(s: Shrinker) -> None:
     """Removes whole kinds of faults, replaces the others with milder ones, and resets options."""
 
     def replace_kind(name: str, other: str) -> bool:
@@ -277,7 +279,7 @@ REDUCING: dict[Pass, float] = {
     end_sooner: 0.1,
     remove_operations: 0.6,
     remove_faults: 0.5,
-    find_needs: 0.2,
+    simplify_conditions: 0.2,
     remove_nodes: 0.3,
 }
 POLISHING: dict[Pass, float] = {remove_steps: 0.4, shorten_pauses: 0.3, simplify_events: 0.3}

@@ -57,8 +57,8 @@ class Pinner:
         s, candidate = self.s, replace(self.s.best, pins=pins)
         hits, spare = 0, int(pins is None)
         while hits < STREAK and spare >= 0:
-            s.oracle.check_time()
-            if s.oracle.once(s.settings, candidate, f"drawing {what} anew", s.oracle.count):
+            s.budget.check()
+            if s.run(candidate, f"a new seed for {what}", s.budget.attempts):
                 hits += 1
             else:
                 spare -= 1

@@ -3,22 +3,27 @@
 The design is that of Hypothesis (MacIver and Donaldson 2020): one order of simplicity, one oracle, and a list of passes.
 """
 
-import time
-from collections.abc import Generator, Iterable
-from contextlib import contextmanager, suppress
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
-from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import AnomalyKey
 from sunder.harness.reproduce.conditions import MILDER, list_faults
-from sunder.harness.reproduce.inputs import Input, with_families_of
+from sunder.harness.reproduce.inputs import Replay, with_families_of
 from sunder.harness.reproduce.shrinking import edits
-from sunder.harness.reproduce.shrinking.oracle import BudgetSpent, Failing, Oracle
+from sunder.harness.reproduce.shrinking.budget import Budget
+from sunder.harness.reproduce.shrinking.oracle import Failing, Oracle, Question
+from sunder.harness.reproduce.shrinking.witness import Witness
+from sunder.harness.results.wording import count
 from sunder.nemeses.pacing import Event
 from sunder.nemeses.schedule import Schedule
 
@@ -37,11 +42,12 @@ def rank(settings: Settings, schedule: Schedule) -> tuple[int, ...]:
 
 @dataclass(eq=False)
 class Shrinker:
-    """The fields fit each other at all times, so a pass may end anywhere."""
+    """Asks the oracle one question about each candidate. Its fields are consistent at all times, so a pass may stop anywhere."""
 
-    oracle: Oracle
-    source: Input | None
-    """A run of `best` with a witness, if there is one."""
+    oracle: Final[Oracle]
+    question: Final[Question]
+    witness: Witness | None
+    """Where a run of `best` has shown the failure, if that is known."""
     failure: AnomalyKey
     settings: Settings
     best: Schedule
@@ -49,23 +55,36 @@ class Shrinker:
     found: Failing | None = None
     """The run in which `best` has failed. None until a schedule has failed again."""
     sweep: int = 0
-    """How often all passes have run."""
+    """How many times the whole list of passes has run."""
     futile: frozenset[object] = frozenset()
-    """The passes that have lost their turn."""
-    knows_needs: bool = False
+    """The guessing passes that have gained nothing. They do not run again."""
+    knows_conditions: bool = False
+    """Whether the failure is known to need each kind of fault and each setting that `best` has."""
     needed_settings: frozenset[str] = frozenset()
-    """The settings whose default has lost the failure. A smaller schedule may have done without them since."""
-    interrupted: bool = False
+    """The settings that the failure has disappeared without. A smaller schedule may have dropped some of them since."""
     trail: tuple[tuple[Settings, Schedule], ...] = ()
     """Each schedule that has been the best one, with its settings."""
+
+    @classmethod
+    def begin(cls, oracle: Oracle, question: Question, replay: Replay, failure: AnomalyKey) -> Shrinker:
+        """Starts with the whole schedule of a saved run, which has shown `failure`."""
+        source, whole, witness = replay.source, replay.schedule, None
+        if source.history is not None:
+            followed = source.schedule if source.was_scheduled else None
+            witness = Witness.of(source.anomalies[failure], source.history, followed)
+        return cls(oracle, question, witness, failure, replay.settings, whole, whole.length_ns)
+
+    def asking(self, **changes: object) -> Shrinker:
+        """Returns a copy that continues the search with a changed question. This shrinker stays as it is."""
+        return dataclasses.replace(self, question=replace(self.question, **changes))
+
+    @property
+    def budget(self) -> Budget:
+        return self.oracle.budget
 
     @property
     def test(self) -> Test:
         return make_test(self.settings, self.best)
-
-    @property
-    def anomaly(self) -> Anomaly | None:
-        return self.source and self.source.anomaly(self.failure)
 
     def consider(
         self, candidate: Schedule, step: str, settings: Settings | None = None, *, is_guess: bool = False
@@ -78,8 +97,8 @@ class Shrinker:
         is_simpler = rank(settings, candidate) < rank(self.settings, self.best)
         if candidate.length_ns > self.length_ns_max or not (is_simpler or self.found is None):
             return False
-        doing = f"{len(self.best.events)} operations and faults left; trying {step}"
-        return self.accept(self.oracle.repeat(settings, candidate, doing, is_guess=is_guess))
+        doing = f"{count(len(self.best.events), 'operation or fault', 'operations and faults')} left; trying {step}"
+        return self.accept(self.oracle.repeat(self.question, settings, candidate, doing, is_guess=is_guess))
 
     def remove(self, events: Iterable[Event], name: str) -> bool:
         """Considers the schedule without these events, but keeps those that prove the failure."""
@@ -88,31 +107,31 @@ class Shrinker:
             edits.without(self.best, (e for e in events if e.order not in proof)), f"without {name}"
         )
 
+    def run(
+        self, schedule: Schedule, doing: str, number: int = 0, settings: Settings | None = None
+    ) -> Failing | None:
+        """Makes one attempt, as `Oracle.once` does. The schedule need not be simpler, and is not kept."""
+        return self.oracle.once(self.question, settings or self.settings, schedule, doing, number)
+
     def accept(self, found: Failing | None) -> bool:
-        if found is not None:
-            self.found, self.settings, self.best = found, found.settings, found.schedule
-            self.trail += ((self.settings, self.best),)
-            self.source, self.failure = found.as_input() if found.has_witness else None, found.failure
-        return found is not None
+        """Makes the schedule of a failed run the best one. Returns False if there is no such run."""
+        if found is None:
+            return False
+        witness = found.find_witness()
+        self.found, self.witness, self.failure = found, witness, found.failure
+        self.settings, self.best = found.settings, found.schedule
+        self.trail += ((self.settings, self.best),)
+        return True
+
+    def recall_without(self, events: Iterable[Event]) -> str:
+        """Says what the best schedule has shown without these events. Returns "" if that is unknown."""
+        return self.oracle.recall(self.question, edits.without(self.best, events))
 
     def explain_events(self) -> list[str]:
-        """Says what happens without each event. Returns nothing unless that is known for all of them."""
+        """Says what happens without each event. Returns an empty list unless that is known for all of them."""
         texts, proof = list[str](), self.found.proof if self.found else {}
         for each in self.best.events:
-            texts.append(proof.get(each.order) or self.oracle.recall(edits.without(self.best, [each])))
+            texts.append(proof.get(each.order) or self.recall_without([each]))
             if not texts[-1]:
                 return []
         return texts
-
-    @contextmanager
-    def within(self, share: float) -> Generator[None]:
-        """Ends the `with` block after this share of the remaining time. After Ctrl-C, no time remains."""
-        end, now = self.oracle.until, time.monotonic()
-        self.oracle.until = now + share * (end - now)
-        try:
-            with suppress(BudgetSpent):
-                yield
-        except KeyboardInterrupt:
-            self.interrupted = True
-        finally:
-            self.oracle.until = 0 if self.interrupted else end

@@ -88,9 +88,9 @@ class Lockstep(ContainerWorld):
         return outside.try_database(self, test, tell)
 
     @classmethod
-    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+    def pace(cls, schedule: Schedule, history: History | None) -> Schedule:
         fits = schedule.pins or schedule.fails_fast or all(each.lookahead for each in schedule.faults)
-        return schedule if fits and schedule.world == cls.name else super().pace(schedule, read_history)
+        return schedule if fits and schedule.world == cls.name else super().pace(schedule, history)
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:

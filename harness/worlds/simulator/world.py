@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -86,7 +86,7 @@ class Simulator(World):
         return sys.maxsize
 
     @classmethod
-    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+    def pace(cls, schedule: Schedule, history: History | None) -> Schedule:
         return schedule  # no other world is faster
 
     @classmethod

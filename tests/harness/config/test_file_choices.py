@@ -141,11 +141,11 @@ def test_a_saved_run_is_replayed_without_its_hosts_and_code(
     source = inputs.read(folder)
     assert own_settings(source.settings) == {}
     with pytest.raises(UsageError, match=named):
-        inputs.settings_in(source, "ssh", {})
+        inputs.plan_replay(source, {}, "ssh")
     with pytest.raises(UsageError, match=named):
         sunder.replay(folder)
     harmless = msgspec.structs.replace(source.settings, world="sim", withheld=())
-    assert inputs.settings_in(source, "sim", {}) == harmless
+    assert inputs.plan_replay(source, {}, "sim").settings == harmless
 
 
 def test_a_saved_run_cannot_choose_where_results_go(run: Path, tmp_path: Path) -> None:

@@ -128,7 +128,7 @@ def test_the_stretch_of_a_long_run_may_begin_while_a_step_is_open(
     )
     witness = next(event.index for event in history.events if event.time > 2.6 * SECOND)
     result: Any = SimpleNamespace(anomalies=[SimpleNamespace(proof=[witness])])
-    assert [op.f for op in long_runs.read_stretch(path, result).nemesis] == ["partition", "heal-partition"]
+    assert [op.f for op in long_runs.read_excerpt(path, result).nemesis] == ["partition", "heal-partition"]
 
 
 def with_clients(history: History) -> Any:

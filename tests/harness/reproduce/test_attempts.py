@@ -16,7 +16,7 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import attempts, refusals, replaying, variations
 from sunder.harness.reproduce.attempts import START_ATTEMPTS, Attempt, Original, Repeat
-from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.history.op import Header
 from sunder.history.text import parse
 from sunder.nemeses.failpoint import SEND_UNSYNCED, KillAtFailpoint, PowerLossAtFailpoint
@@ -97,10 +97,7 @@ def fake_runs(monkeypatch: pytest.MonkeyPatch, *results: Result) -> list[tuple[S
     """Lets the next runs have these results. Returns a list that gets the schedule and the number of each replay."""
     played, left = list[tuple[Schedule, int]](), iter(results)
 
-    def prepare(source: Input, *_: object, **__: object) -> Any:
-        return lambda number: played.append((source.schedule, number)) or next(left)
-
-    monkeypatch.setattr(replaying, "prepare", prepare)
+    monkeypatch.setattr(replaying.Runner, "play", lambda _, *attempt: played.append(attempt) or next(left))
     monkeypatch.setattr(attempts, "run_settings", lambda _: next(left))
     return played
 
@@ -109,7 +106,7 @@ def attempt(original: Original, number: int, pins: Pins | None = None) -> Attemp
     source = Input(
         name="run", settings=SETTINGS, schedule=replace(SCHEDULE, pins=pins), environment={"scheduled": True}
     )
-    return original.prepare(source, SETTINGS)(number)[0]
+    return original.prepare(Replay(source, SETTINGS))(number)[0]
 
 
 @pytest.mark.parametrize(

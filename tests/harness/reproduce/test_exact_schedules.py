@@ -42,7 +42,7 @@ def test_a_candidate_is_the_original_run_up_to_its_first_change(workdir: Path, w
         asked |= {"system": system, "nemesis": "pause,failpoint", "nodes": 1, "concurrency": 3, "keys": 2}
     seed = secrets.randbits(20) if FRESH else 1
     original = run_settings(drawn := draw_settings(resolve(asked | {"seed": seed})))
-    whole = inputs.of_result(original).pace(world)
+    whole = inputs.plan_replay(inputs.of_result(original), {}, world).schedule
     again = run_settings(drawn, whole)
     assert again.recorded.trace == original.recorded.trace, seed
     assert list_events(again, float("inf")) == list_events(original, float("inf")), seed

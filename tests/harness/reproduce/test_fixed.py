@@ -334,9 +334,12 @@ def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) ->
     settings = screen_settings(resolve({"system": "etcd", "options": {"release": str(tmp_path)}}))
     drawn = Schedule(config={"options": {"audit_lag": 9, "snapshot_count": 5}})
     source, own = inputs.Input(name="run", settings=settings, schedule=drawn), {"options": "audit_lag=0"}
-    assert inputs.retune(source, own).schedule.config["options"] == {"audit_lag": 0, "snapshot_count": 5}
+    assert inputs.override_tuning(source, own).schedule.config["options"] == {
+        "audit_lag": 0,
+        "snapshot_count": 5,
+    }
     with pytest.raises(sunder.UsageError, match="add --option release=VALUE"):
-        inputs.settings_in(source, "lockstep", own)
+        inputs.plan_replay(source, own, "lockstep")
 
 
 @pytest.mark.parametrize(("kind", "worst"), [("lost", 1), ("stale-read", 0)])

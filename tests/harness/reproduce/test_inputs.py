@@ -41,7 +41,7 @@ def test_faults_added_to_a_schedule_by_hand_are_healed_before_the_verdict(
 ) -> None:
     file = edited(calm, lambda s: s["faults"].append(fault), Path("hand.json"))
     whole = inputs.read(file)
-    outcome = run_settings(inputs.settings_in(whole, "sim", {}), whole.schedule)
+    outcome = run_settings(inputs.plan_replay(whole, {}, "sim").settings, whole.schedule)
     assert outcome.verdict == "valid", outcome.message
     assert outcome.history.header.families == (FAMILY_OF[fault["fault"]["fault"]],)
 

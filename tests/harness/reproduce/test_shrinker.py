@@ -17,11 +17,13 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.conditions import find_conditions
-from sunder.harness.reproduce.inputs import Input
+from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.harness.reproduce.shrinking import SIMULATOR_SEEDS, Shrunk, passes, shrink
-from sunder.harness.reproduce.shrinking.oracle import GONE, Failing, Oracle
+from sunder.harness.reproduce.shrinking.budget import Budget
+from sunder.harness.reproduce.shrinking.oracle import GONE, Failing, Oracle, Question
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker, rank
+from sunder.harness.reproduce.shrinking.witness import Witness
 from sunder.history.generator import MS, SECOND
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -72,8 +74,11 @@ def showing(*keys: tuple[str, str, str], judged: bool = True, **more: Any) -> Re
     )
 
 
-def make_oracle(world: str = "sim", key: tuple[str, str, str] = LOST, **more: Any) -> Oracle:
-    return Oracle(find_world(world), key[0], Failure("dynamo", *key[:2]), lambda _: None, inf, inf, **more)
+ASKED = Question(LOST[0], Failure("dynamo", *LOST[:2]))
+
+
+def make_oracle(world: str = "sim") -> Oracle:
+    return Oracle(find_world(world), Budget(inf), lambda _: None)
 
 
 def start(
@@ -84,17 +89,18 @@ def start(
     **more: Any,
 ) -> tuple[Shrinker, list[Schedule]]:
     """Returns a shrinker whose runs fail if `fails` says so, and a list that gets each candidate."""
-    oracle, tried, result = make_oracle(world, key), list[Schedule](), showing(key, **more)
+    oracle, tried, result = make_oracle(world), list[Schedule](), showing(key, **more)
 
-    def once(settings: Settings, schedule: Schedule, doing: str, number: int = 0) -> Failing | None:
+    def once(
+        question: Question, settings: Settings, schedule: Schedule, doing: str, number: int = 0
+    ) -> Failing | None:
         tried.append(schedule)
         return Failing(settings, schedule, result, key) if fails(schedule) else None
 
     oracle.once = once
-    source = Input(name="run", settings=SETTINGS, schedule=best, result=result, stretch=result.history)
-    return Shrinker(
-        oracle, source, key, SETTINGS, best, best.length_ns, Failing(SETTINGS, best, result, key)
-    ), tried
+    found, question = Failing(SETTINGS, best, result, key), Question(key[0], Failure("dynamo", *key[:2]))
+    witness = Witness.of(found.anomaly, result.history, None)
+    return Shrinker(oracle, question, witness, key, SETTINGS, best, best.length_ns, found), tried
 
 
 def test_each_kind_of_simplicity_outweighs_all_later_ones() -> None:
@@ -168,20 +174,40 @@ def test_a_candidate_passes_after_enough_attempts_and_is_remembered(
     recalled: str,
 ) -> None:
     monkeypatch.setattr(execution, "run", lambda _: showing())
-    oracle = make_oracle(world, **options)
-    assert [oracle.repeat(SETTINGS, make(1), "", is_guess=is_guess) or oracle.count for _ in counts] == counts
-    assert (oracle.recall(make(1)), oracle.recall(make(2))) == (recalled, "")
+    oracle, asked = make_oracle(world), replace(ASKED, **options)
+    made = [
+        oracle.repeat(asked, SETTINGS, make(1), "", is_guess=is_guess) or oracle.budget.attempts
+        for _ in counts
+    ]
+    assert made == counts
+    assert (oracle.recall(asked, make(1)), oracle.recall(asked, make(2))) == (recalled, "")
+
+
+@pytest.mark.parametrize(
+    ("change", "attempts"),
+    [({"tries_other_seeds": True}, 3), ({"has_short_waits": True}, 2), ({"abridges": False}, 2), ({}, 1)],
+)
+def test_an_answer_counts_only_for_the_kind_of_run_that_gave_it(
+    monkeypatch: pytest.MonkeyPatch, change: dict[str, bool], attempts: int
+) -> None:
+    monkeypatch.setattr(execution, "run", lambda _: showing())
+    oracle = make_oracle("lockstep")
+    for asked in (ASKED, replace(ASKED, **change)):
+        oracle.repeat(asked, SETTINGS, make(1), "")
+    assert oracle.budget.attempts == attempts
 
 
 def test_a_failure_in_the_third_attempt_keeps_its_seed_and_makes_the_oracle_more_patient(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    oracle = make_oracle(is_thorough=True)
-    monkeypatch.setattr(execution, "run", lambda _: showing(LOST) if oracle.count == 3 else showing(STALE))
-    found = oracle.repeat(SETTINGS, make(2), "", is_guess=False)
+    oracle, asked = make_oracle(), replace(ASKED, is_thorough=True)
+    monkeypatch.setattr(
+        execution, "run", lambda _: showing(LOST) if oracle.budget.attempts == 3 else showing(STALE)
+    )
+    found = oracle.repeat(asked, SETTINGS, make(2), "")
     assert found and (found.schedule, found.is_abridged) == (make(2, seed=2), False)
-    oracle.repeat(SETTINGS, make(1), "", is_guess=False)
-    assert oracle.recall(make(1)) == "it fails in another way: stale-read (0 of 5)"
+    oracle.repeat(asked, SETTINGS, make(1), "")
+    assert oracle.recall(asked, make(1)) == "it fails in another way: stale-read (0 of 5)"
 
 
 @pytest.mark.parametrize(
@@ -202,21 +228,19 @@ def test_only_the_wanted_failure_counts(
     monkeypatch: pytest.MonkeyPatch, result: Result, options: dict[str, Any], counts: bool
 ) -> None:
     monkeypatch.setattr(execution, "run", lambda _: result)
-    vars(oracle := make_oracle()).update(options)
-    assert bool(oracle.once(SETTINGS, make(1), "")) is counts
+    assert bool(make_oracle().once(replace(ASKED, **options), SETTINGS, make(1), "")) is counts
 
 
 def test_only_the_first_attempt_of_a_candidate_may_outlast_its_step(monkeypatch: pytest.MonkeyPatch) -> None:
-    s, _ = start(make(1), bool)
+    budget = Budget(110)
     monkeypatch.setattr(time, "monotonic", lambda: 100)
-    s.oracle.until = s.oracle.end = 110
     for share, seconds, is_repeat, count in product((-0.1, 0, 0.5), (5, 6, 10, 11), (False, True), (0, 1)):
-        s.oracle.last_seconds, s.oracle.count, has_time = seconds, count, False
-        with s.within(share):
-            s.oracle.check_time(is_repeat=is_repeat)
+        budget.last_attempt_seconds, budget.attempts, has_time = seconds, count, False
+        with budget.within(share):
+            budget.check(is_repeat=is_repeat)
             has_time = True
         assert has_time is (not count or (share >= 0 and seconds <= (10 * share if is_repeat else 10)))
-        assert s.oracle.until == 110
+        assert budget.step_end == 110
 
 
 def test_the_proof_is_the_witness_without_its_context_and_is_never_removed() -> None:
@@ -283,8 +307,7 @@ def test_an_earlier_end_must_gain_a_tenth_until_nothing_else_helps(
     end_ms: int, is_late: bool, ends_ms: list[float]
 ) -> None:
     s, tried = start(make(10, end=end_ms * MS), lambda _: False)
-    s.oracle.tries_other_seeds = is_late
-    passes.end_sooner(s)
+    passes.end_sooner(s.asking(tries_other_seeds=is_late))
     assert [*dict.fromkeys(each.end / MS for each in tried)] == ends_ms
 
 
@@ -301,7 +324,7 @@ def test_other_keys_lose_their_operations_and_their_final_reads() -> None:
 def test_a_power_loss_gets_a_synced_start_if_the_failure_allows_it() -> None:
     s, _ = start(whole := make(1, PowerLoss(N1)), lambda each: each.faults == whole.faults)
     s.settings = replace(SETTINGS, synced_start=False)
-    passes.find_needs(s)
+    passes.simplify_conditions(s)
     assert s.settings.synced_start and s.best.config == {"synced_start": True}
 
 
@@ -309,7 +332,7 @@ def test_a_power_loss_gets_a_synced_start_if_the_failure_allows_it() -> None:
 def test_large_values_stay_only_if_the_failure_needs_them(is_needed: bool) -> None:
     s, _ = start(make(1), lambda _: not is_needed)
     s.settings = replace(SETTINGS, large_values=True)
-    passes.find_needs(s)
+    passes.simplify_conditions(s)
     needs = ("large_values",) if is_needed else ()
     assert find_conditions(s.settings, s.best).words == tuple(s.needed_settings) == needs
 
@@ -368,7 +391,7 @@ def test_each_operation_gets_the_smallest_value_that_still_fails(monkeypatch: py
         (passes.remove_steps, [Kill(N1), Restart(N1), Pause(N1)], [Kill(N1)]),
         (passes.remove_faults, [Kill(N1), Restart(N1), Pause(N1)], [Kill(N1), Restart(N1)]),
         (passes.end_sooner, [Kill(N1), Settle()], [Kill(N1)]),
-        (passes.find_needs, [PowerLoss(N1), Pause(N1)], [Kill(N1)]),
+        (passes.simplify_conditions, [PowerLoss(N1), Pause(N1)], [Kill(N1)]),
     ],
 )
 def test_each_pass_leaves_the_mildest_steps_that_take_a_node_down(
@@ -440,7 +463,7 @@ def test_a_search_keeps_a_fifth_of_its_time_for_pins_if_five_attempts_fit(
     )
     assert attempts <= found.attempts <= attempts + 1, "a complete run may follow"
     assert sum(bool(each.pins) for each in tried) == pytest.approx(pinned, abs=1)
-    assert found.result and not (found.minimal or found.knows_needs)
+    assert found.result and not (found.minimal or found.knows_conditions)
 
 
 def test_a_campaign_gives_single_operations_only_the_time_that_it_has_named(
@@ -456,7 +479,7 @@ def test_a_campaign_gives_single_operations_only_the_time_that_it_has_named(
         )[0]
         for each in (10, 30)
     )
-    assert short.knows_needs and long.attempts - short.attempts == pytest.approx(20, abs=1)
+    assert short.knows_conditions and long.attempts - short.attempts == pytest.approx(20, abs=1)
 
 
 @pytest.mark.parametrize("world", ["lockstep", "docker"])
@@ -464,8 +487,8 @@ def test_a_failure_that_never_returns_has_no_needs_and_is_not_rare(
     monkeypatch: pytest.MonkeyPatch, world: str
 ) -> None:
     found, _ = search(monkeypatch, make(1, Kill(N1)), lambda _: False, world, operations_seconds=0)
-    assert (found.result, found.knows_needs, found.minimal, found.is_rare) == (None, False, False, False)
-    assert found.why == "it failed in none of 6 attempts in 6 s"
+    assert (found.result, found.knows_conditions, found.minimal, found.is_rare) == (None, False, False, False)
+    assert found.why == "it did not fail again in 6 attempts (6 s)"
 
 
 def test_a_run_keeps_its_pins_only_if_it_has_drawn_its_other_choices_anew(
@@ -473,7 +496,7 @@ def test_a_run_keeps_its_pins_only_if_it_has_drawn_its_other_choices_anew(
 ) -> None:
     for pins, kept in ((Pins(), None), (Pins(attempt=4), Pins(attempt=4))):
         found, tried = search(monkeypatch, make(1, pins=pins), bool, "lockstep")
-        assert tried[0].pins == found.schedule.pins == kept and found.knows_needs
+        assert tried[0].pins == found.schedule.pins == kept and found.knows_conditions
 
 
 def test_polishing_waits_for_a_sweep_that_gains_little_and_a_useless_guess_loses_its_turn(
@@ -487,7 +510,7 @@ def test_polishing_waits_for_a_sweep_that_gains_little_and_a_useless_guess_loses
         passes.keep_all(s)
 
     def reducing(s: Shrinker) -> None:
-        calls.append("R" if s.oracle.tries_other_seeds else "r")
+        calls.append("R" if s.question.tries_other_seeds else "r")
         s.consider(make(sizes.pop(0) if sizes else 8), "")
 
     def guess(_: Shrinker) -> None:
@@ -505,7 +528,16 @@ def test_polishing_waits_for_a_sweep_that_gains_little_and_a_useless_guess_loses
 @pytest.mark.parametrize(
     ("fails", "expected"),
     [
-        (True, ["keep_rounds", "cut_after_witness", "find_needs", "remove_other_failures", "remove_nodes"]),
+        (
+            True,
+            [
+                "keep_rounds",
+                "cut_after_witness",
+                "simplify_conditions",
+                "remove_other_failures",
+                "remove_nodes",
+            ],
+        ),
         (False, ["keep_rounds", "cut_after_witness"]),
     ],
 )
@@ -515,9 +547,15 @@ def test_a_campaign_first_finds_what_the_bug_needs_and_is_thorough_only_in_that(
     calls = list[tuple[str, bool]]()
 
     def note(name: str) -> passes.Pass:
-        return lambda s: calls.append((name, s.oracle.is_thorough))
+        return lambda s: calls.append((name, s.question.is_thorough))
 
-    for name in ("keep_rounds", "cut_after_witness", "find_needs", "remove_other_failures", "remove_nodes"):
+    for name in (
+        "keep_rounds",
+        "cut_after_witness",
+        "simplify_conditions",
+        "remove_other_failures",
+        "remove_nodes",
+    ):
         monkeypatch.setattr(passes, name, note(name))
     monkeypatch.setattr(passes, "OPENING", {note("later"): 1, passes.keep_rounds: 1})
     search(monkeypatch, make(1), lambda _: fails, "sim", operations_seconds=50 if fails else -1)
@@ -540,11 +578,9 @@ def test_a_run_moves_to_the_simulator_if_it_fails_there_unless_the_user_names_a_
 ) -> None:
     searches = list[tuple[str, float, float | None]]()
 
-    def note(
-        _: Input, settings: Settings, wanted: Failure, end: float, seconds: float | None, others: None
-    ) -> Any:
-        searches.append((settings.world, end, seconds))
-        return settings, None
+    def note(replay: Replay, wanted: Failure, budget: Budget, seconds: float | None, others: None) -> Any:
+        searches.append((replay.settings.world, budget.end, seconds))
+        return replay.settings, None
 
     monkeypatch.setattr(time, "monotonic", lambda: 100)
     monkeypatch.setattr(shrinking, "_search", note)
@@ -562,8 +598,8 @@ def test_the_oracle_knows_how_long_its_last_attempt_took(monkeypatch: pytest.Mon
     oracle, runs = make_oracle(), list[object]()
     monkeypatch.setattr(execution, "run", lambda test: runs.append(test) or showing())
     monkeypatch.setattr(time, "monotonic", lambda: 100 + 7 * len(runs))
-    oracle.once(SETTINGS, make(1), "")
-    assert oracle.last_seconds == 7
+    oracle.once(ASKED, SETTINGS, make(1), "")
+    assert oracle.budget.last_attempt_seconds == 7
 
 
 @pytest.mark.parametrize(("world", "pinned"), [("lockstep", 10), ("docker", 0)])
@@ -571,7 +607,9 @@ def test_a_campaign_gives_pins_a_fifth_of_its_budget_and_only_in_a_world_that_ha
     monkeypatch: pytest.MonkeyPatch, world: str, pinned: int
 ) -> None:
     spans = list[float]()
-    monkeypatch.setattr(Pinner, "run", lambda pinner: spans.append(pinner.s.oracle.until - time.monotonic()))
+    monkeypatch.setattr(
+        Pinner, "run", lambda pinner: spans.append(pinner.s.budget.step_end - time.monotonic())
+    )
     found, _ = search(monkeypatch, make(1), bool, world, 50, operations_seconds=3)
     assert (sum(spans), found.is_rare) == (pinned, False)
 
@@ -581,5 +619,8 @@ def test_a_schedule_is_known_to_pass_in_real_time_only_after_three_attempts(
 ) -> None:
     monkeypatch.setattr(execution, "run", lambda _: showing())
     oracle = make_oracle("docker")
-    known = [oracle.once(SETTINGS, make(1), "", number) or oracle.recall(make(1)) for number in range(3)]
+    known = [
+        oracle.once(ASKED, SETTINGS, make(1), "", number) or oracle.recall(ASKED, make(1))
+        for number in range(3)
+    ]
     assert known == ["", "", f"{GONE} (0 of 3)"]

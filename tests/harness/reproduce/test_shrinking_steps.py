@@ -37,8 +37,9 @@ from sunder.harness.reproduce.shrinking import Shrunk, excerpts, passes
 from sunder.harness.reproduce.shrinking.edits import list_tuning
 from sunder.harness.reproduce.shrinking.guesses import Guesses
 from sunder.harness.reproduce.shrinking.oracle import GONE
-from sunder.history.history import History
-from sunder.history.journal import MemoryJournal
+from sunder.harness.reproduce.shrinking.witness import Witness
+from sunder.history.history import NEVER, History
+from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.text import parse
 from sunder.nemeses.fault import Kill, Partition, Pause, PowerLoss, Restart, Settle
@@ -74,8 +75,14 @@ def saved(world: str = "docker", whole: Schedule | None = None) -> Input:
         settings=Settings(world=world, workload="register", seed=1),
         schedule=whole or schedule(),
         result=Result(verdict=Valid.INVALID, message="put 4 of key k4 is lost", seed=1, checks=(verdict,)),
-        journal=MemoryJournal(Header()).bytes(),
+        history=read_journal(MemoryJournal(Header()).bytes()),
     )
+
+
+def set_witness(monkeypatch: pytest.MonkeyPatch, *orders: int) -> None:
+    """Lets the saved run prove its failure with these events."""
+    anomaly = Anomaly(kind="lost", message="", witness=orders)
+    monkeypatch.setattr(Witness, "of", lambda _, history, __: Witness(anomaly, history, 0, NEVER))
 
 
 def replace_runs(monkeypatch: pytest.MonkeyPatch, fake: Callable[..., Result]) -> None:
@@ -206,7 +213,7 @@ def test_a_campaign_tries_the_round_of_a_lost_write_alone_and_then_with_the_earl
     ends = tuple(TimedFault(time, Settle(), time) for time in (2, 4, 6))
     source = saved("sim", msgspec.structs.replace(schedule(), ops=ops, faults=ends, end=6))
     nodes_that_fail(monkeypatch, cycle([True]), has_puts(*needed))
-    monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(3, 99)))
+    set_witness(monkeypatch, 3, 99)
     _, found = shrinking.shrink(source, {}, [FAILURE], 1e6, operations_seconds=0)
     assert [o.value for o in found.schedule.ops] == kept
 
@@ -310,7 +317,7 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
         return outcome(candidate, WANTED if fails else None)
 
     replace_runs(monkeypatch, run)
-    monkeypatch.setattr(Input, "anomaly", lambda *_: Anomaly(kind="lost", message="", witness=(11, 13)))
+    set_witness(monkeypatch, 11, 13)
     monkeypatch.setitem(DATABASES.data, "tuned", Tuned)
     options = {"history": 2, "replicas_min": 3, "sync_interval": "always", "release": str(tmp_path)}
     settings = resolve({"system": "tuned", "world": "lockstep", "options": options})
@@ -326,7 +333,7 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     )
     source = msgspec.structs.replace(saved(), settings=settings, schedule=whole)
     small, found = shrinking.shrink(source, {}, source.list_failures(), 1e6, operations_seconds=0)
-    assert found.knows_needs and find_conditions(small, found.schedule).words == needs
+    assert found.knows_conditions and find_conditions(small, found.schedule).words == needs
     assert found.needed_settings == {"history": "2"}
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
@@ -365,7 +372,9 @@ def test_a_rare_failure_gets_the_pins_that_it_needs_and_keeps_them_in_its_test(
     emitting.write_test(saved(), saved().settings, found, tmp_path / "test_it.py")
     written = runpy.run_path(str(tmp_path / "test_it.py"))["SCHEDULE"] | {"world": "lockstep"}
     written["config"] = {"workload": "register"}
-    assert inputs.of_schedule(written).pace("lockstep").pins == found.schedule.pins
+    assert (
+        inputs.plan_replay(inputs.of_schedule(written), {}, "lockstep").schedule.pins == found.schedule.pins
+    )
 
 
 def test_sunder_says_if_a_failure_stays_rare(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -391,7 +400,7 @@ def test_lockstep_drops_the_earlier_faults_and_lets_the_first_leader_take_over(
 
     monkeypatch.setattr(passes, "REDUCING", {})
     monkeypatch.setattr(passes, "POLISHING", {})
-    monkeypatch.setattr(Input, "anomaly", lambda *_: None)
+    set_witness(monkeypatch)
     monkeypatch.setattr(Input, "pace", lambda source, _: source.schedule)
     monkeypatch.setattr(excerpts, "_can_swap_roles", lambda _: True)
     found = shrink_while(monkeypatch, needs, "lockstep", ops=tuple(ops), faults=tuple(faults))
@@ -431,24 +440,13 @@ def test_faults_and_workloads_with_fixed_keys_are_not_repeated(changes: dict[str
 
 
 def test_a_witness_of_single_requests_stands_for_the_whole_operations() -> None:
-    journal = MemoryJournal(Header())
-    for event in parse("""
+    history = parse("""
         0 invoke add key=x value=1
         0 invoke get key=x
         0 ok get value=[]
         0 ok add
-        """).events:
-        journal.append(event)
-    run = saved()
-    assert run.result is not None
-    [verdict] = run.result.checks
-    bad = msgspec.structs.replace(verdict.anomalies[0], witness=(1,))
-    verdicts = (msgspec.structs.replace(verdict, anomalies=(bad,)),)
-    run = msgspec.structs.replace(
-        run, result=msgspec.structs.replace(run.result, checks=verdicts), journal=journal.bytes()
-    )
-    found = run.anomaly(WANTED)
-    assert found is not None and found.witness == (0,)
+        """)
+    assert Witness.of(Anomaly(kind="lost", message="", witness=(1,)), history, None).anomaly.witness == (0,)
 
 
 def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -544,7 +542,7 @@ def test_a_run_of_a_system_that_cannot_be_simulated_is_shrunk_where_it_ran(
 
     monkeypatch.setattr(inputs, "read", read)
     nodes_that_fail(monkeypatch, cycle([True]), lambda s: False)
-    assert "in containers: it failed in none of" in printed(["shrink", str(tmp_path)], 2).out
+    assert "in containers: it did not fail again in" in printed(["shrink", str(tmp_path)], 2).out
     assert "redis" in refused(["shrink", str(tmp_path), "--world", "sim"])
 
 
@@ -643,7 +641,7 @@ def shrink_hang(monkeypatch: pytest.MonkeyPatch, *, is_also_slow: bool) -> tuple
         schedule(), world="lockstep", faults=schedule().faults[:1], end=40 * SECOND
     )
     history = History(Header(), [Op("runner", "info", "end", time=40 * SECOND)])
-    source = msgspec.structs.replace(saved("lockstep", whole), journal=None, stretch=history)
+    source = msgspec.structs.replace(saved("lockstep", whole), history=history)
     return shrinking.shrink(source, {}, [FAILURE], 1e6, "lockstep")[1], tests
 
 

@@ -419,8 +419,7 @@ def system(failed: Path, workdir: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
 @pytest.mark.usefixtures("system")
 def test_a_branch_follows_the_course_of_its_failure_only_while_its_choices_are_pinned() -> None:
     source = inputs.read(Path("runs/latest"))
-    settings = inputs.settings_in(source, "lockstep", {})
-    make = Original((), None, None).prepare(source, settings)
+    make = Original((), None, None).prepare(inputs.plan_replay(source, {}))
     assert make(ORIGINAL)[0].common_ns > SECOND
     _, branch = make(BRANCHES * 501 + 1)
     assert 0.49 < find_common_ns(source, branch) / SECOND < 0.7
