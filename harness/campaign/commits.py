@@ -24,7 +24,11 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.config.plugins import hash_plugins
 from sunder.harness.config.registry import find_world
-from sunder.harness.reproduce.attempts import ORIGINAL, RED, Attempt, Repeater
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+)
+from sunder.harness.reproduce.attempts import RED, Attempt, Repeater
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.executor import Executor
 from sunder.harness.reproduce.series import Series, align, is_rarer, make_key
@@ -77,19 +81,19 @@ def on_commit(
     there = {key: checkout.locate(text) for key, text in own.items()}
     is_current = not without and commit.startswith(checkout.repository.revision() or name)
 
-    def make(numbers: Sequence[int]) -> Generator[Attempt]:
+    def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
         if repeater.is_late():
             return
         repeater.tell(f"building {name}")
         try:
             with checkout.at(commit, without, repeater.is_late) as build:
                 repeater.tell(f"repeating the failure on {name}")
-                yield from repeater.repeat(build, there, numbers, "" if is_current else name)
+                yield from repeater.repeat(build, there, ids, "" if is_current else name)
         except UNUSABLE as problem:
             if not repeater.is_late():
                 if isinstance(problem, BuildFailed):
                     screen.note(f"{name}: {explain(problem)}")
-                yield from [Attempt(number, "error", explain(problem)) for number in numbers]
+                yield from [Attempt(each, "error", explain(problem)) for each in ids]
 
     code = checkout.hash_code(commit, without) or name
     key = make_key(code, checkout.repository.build, sorted(own.items()), hash_plugins(), repeater.failure)

@@ -30,6 +30,10 @@ from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.reproduce import emitting, explaining, inputs, shrinking
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    list_new_seeds,
+)
 from sunder.harness.reproduce.attempts import RED, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.conditions import find_conditions
@@ -243,6 +247,6 @@ def repeat_whole_run(series: Series) -> bool:
 
     One of them must have a verdict, and none an error. That is much less than the proof of a fix.
     """
-    series.extend(range(WHOLE_ATTEMPTS), "failed")
+    series.extend([ORIGINAL, *list_new_seeds(WHOLE_ATTEMPTS - 1)], "failed")
     has_verdict = any(each.outcome == "passed" or each.failures for each in series.attempts.values())
     return len(series.attempts) >= WHOLE_ATTEMPTS and has_verdict and not series.find("failed", "error")

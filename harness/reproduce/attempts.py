@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Generator, Iterator, Mapping, 
 from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal, assert_never
 
 import msgspec
 from msgspec.structs import replace
@@ -18,12 +18,20 @@ from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
-from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying, variations
+from sunder.harness.reproduce.attempt_ids import (
+    AttemptId,
+    Branch,
+    NewSeed,
+    OriginalSeed,
+    Variation,
+    decode_id,
+    encode_id,
+)
 from sunder.harness.reproduce.changes import find_common_ns
 from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
@@ -34,12 +42,6 @@ from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.pacing import reconnect_events
 from sunder.nemeses.pins import Pins
-
-ORIGINAL = 0
-"""The number of the attempt with the failure's own seed. Attempt N has new random numbers. Negative ones are variations."""
-
-BRANCHES = 1_000
-"""Attempt `BRANCHES * (T + 1) + N` is a branch: it keeps the choices of the failure for T milliseconds, and draws the rest anew."""
 
 START_ATTEMPTS = 120
 """An attempt may take as long as this many short runs, on top of its own. Images may have to be built first."""
@@ -57,7 +59,7 @@ RED: tuple[Outcome, ...] = ("failed", "failed differently")
 class Attempt(msgspec.Struct, frozen=True):
     """How one repetition of a failure has ended."""
 
-    number: int
+    id: AttemptId
     outcome: Outcome
     message: str = ""
     failures: tuple[Failure, ...] = ()
@@ -84,20 +86,21 @@ class Attempt(msgspec.Struct, frozen=True):
         ]
         return min(alike, key=lambda each: each[0])[1] if alike else self.message
 
-    @property
-    def name(self) -> str:
-        if self.number < ORIGINAL:
-            return f"variation {-self.number} ({variations.get_kind(self.number)})"
-        if self.number > BRANCHES:
-            return f"branch {self.number % BRANCHES}"
-        return f"attempt {self.number}" if self.number else "the run with the original seed"
-
     def __str__(self) -> str:
-        return ": ".join(filter(None, (self.name, self.outcome, short(" ".join(self.message.split())))))
+        return ": ".join(filter(None, (str(self.id), self.outcome, short(" ".join(self.message.split())))))
 
 
-Maker = Callable[[int], tuple[Attempt, Result]]
-"""Makes the attempt with a number, and judges it."""
+def encode_attempt(attempt: Attempt) -> dict[str, Any]:
+    """Returns an attempt as JSON values, for a file or another process."""
+    fields = msgspec.to_builtins(attempt)
+    del fields["id"]
+    return {"number": encode_id(attempt.id), **fields}
+
+
+def decode_attempt(fields: Mapping[str, Any]) -> Attempt:
+    """Reads the result of `encode_attempt`. Raises msgspec.ValidationError if it is damaged."""
+    attempt_id = decode_id(msgspec.convert(fields.get("number"), int))
+    return msgspec.convert({**fields, "id": msgspec.to_builtins(attempt_id)}, Attempt)
 
 
 class Original(msgspec.Struct, frozen=True):
@@ -120,61 +123,11 @@ class Original(msgspec.Struct, frozen=True):
         is_small = is_shrunk and len(result.history.nemesis) <= STEPS_MAX
         return cls(failures, unproved, tuple(find_ineffective_faults(result)) if is_small else None, broken)
 
-    def prepare(self, replay: inputs.Replay, seconds_max: float | None = None) -> Maker:
-        """Returns a function that makes the attempt with a number, and judges it. See `replaying.Runner` for the errors."""
-        runner = replaying.Runner(replay, seconds_max=seconds_max)
-        source, settings, whole, run, play = (
-            replay.source,
-            replay.settings,
-            replay.schedule,
-            runner.run,
-            runner.play,
-        )
-
-        def vary(number: int) -> tuple[Attempt, Result]:
-            varied, schedule = variations.vary(settings, whole, number)
-            result = play(schedule, number) if schedule else run_settings(varied)
-            # A new run has other faults, and enough operations. So a build that refuses most of them does not pass.
-            unproved = self.unproved and {*self.unproved} - {"load"}
-            bar = self if schedule else replace(self, unproved=unproved, ineffective=None)
-            attempt = bar.judge(number, result)
-            if attempt.outcome in RED and source.folder:
-                attempt = replace(attempt, folder=save_attempt(result, varied, source.folder))
-            return attempt, result
-
-        def make(number: int) -> tuple[Attempt, Result]:
-            if number < ORIGINAL:
-                return vary(number)
-            branch, turn = divmod(number, BRANCHES)
-            if branch:
-                pins = Pins(end_ns=(branch - 1) * MS) if branch > 1 else None
-                return repeat(number, play(replace(whole, pins=pins), turn))
-            attempt, result = repeat(number, run(number))
-            if number == ORIGINAL and find_world(settings.world).pins_choices:
-                attempt = replace(attempt, common_ns=find_common_ns(source, result))
-            return replace(attempt, pinned_ns=max(1, whole.pins.end_ns) if whole.pins else 0), result
-
-        def repeat(number: int, result: Result) -> tuple[Attempt, Result]:
-            attempt = self.judge(number, result)
-            needs_control = attempt.outcome == "unknown" and self.ineffective is not None
-            if not needs_control or refusals.find_refusal(result) is None:
-                return attempt, result
-            control = play(reconnect_events(replace(whole, faults=(), pins=None), whole), number)
-            if control.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
-                attempt = self.judge(number, control)
-                said = [f"without the faults: {each}" for each in (attempt.message, *attempt.messages)]
-                return replace(attempt, message=said[0], messages=tuple(said[1:])), control
-            if problem := refusals.explain_failed_control(result, control):
-                return replace(attempt, message=problem), result
-            return self.judge(number, refusals.borrow_proofs(result, control)), result
-
-        return make
-
-    def judge(self, number: int, result: Result) -> Attempt:
+    def judge(self, attempt_id: AttemptId, result: Result) -> Attempt:
         """Returns what the result of an attempt says about this failure."""
         message = result.message.removeprefix(f"{result.verdict}: ")
         if result.verdict is Valid.HARNESS_ERROR:
-            return Attempt(number, "error", message)
+            return Attempt(attempt_id, "error", message)
         judged = {each.checker for each in result.obligations if each.status in (Status.MET, Status.BROKEN)}
         tested = tuple(sorted({*_list_targets(result), *judged.intersection(self.broken)}))
         if result.verdict is Valid.INVALID:
@@ -183,11 +136,13 @@ class Original(msgspec.Struct, frozen=True):
             messages = tuple(list_failures(result.history.header.system, result.checks).values())
             operations = sum(each.type == "ok" for each in result.history.client)
             outcome = "failed" if is_same else "failed differently"
-            return Attempt(number, outcome, message, shown, tested, messages=messages, operations=operations)
-        gap = next(self._list_gaps(result, judged), "" if judged else message)
-        return Attempt(number, "unknown" if gap else "passed", gap, tested=tested)
+            return Attempt(
+                attempt_id, outcome, message, shown, tested, messages=messages, operations=operations
+            )
+        doubt = next(self._list_doubts(result, judged), "" if judged else message)
+        return Attempt(attempt_id, "unknown" if doubt else "passed", doubt, tested=tested)
 
-    def _list_gaps(self, result: Result, judged: Collection[str]) -> Iterator[str]:
+    def _list_doubts(self, result: Result, judged: Collection[str]) -> Iterator[str]:
         """Yields the reasons why an attempt without a failure proves nothing."""
         for fault, name in find_ineffective_faults(result).items():
             if self.ineffective is not None and fault not in self.ineffective:
@@ -214,13 +169,74 @@ def _list_targets(result: Result) -> Iterator[str]:
             yield f"the operation `{each.operation}`"
 
 
-class Repeat(Task, frozen=True, kw_only=True):
-    """Makes one attempt to repeat a failure of the run in `folder`."""
+class Maker(msgspec.Struct, frozen=True):
+    """Makes attempts in this process, and judges them against the original run."""
 
-    answer = Attempt
+    original: Original
+    runner: replaying.Runner
+
+    def make(self, attempt_id: AttemptId) -> tuple[Attempt, Result]:
+        """Returns how the attempt has ended, and the run that shows it. See `replaying.Runner` for the errors."""
+        replay, pins = self.runner.replay, self.runner.replay.schedule.pins
+        pinned_ns = max(1, pins.end_ns) if pins else 0
+        match attempt_id:
+            case OriginalSeed():
+                attempt, result = self._judge_with_control(attempt_id, self.runner.run(0), 0)
+                common_ns = find_common_ns(replay.source, result) if replay.world.pins_choices else 0
+                return replace(attempt, pinned_ns=pinned_ns, common_ns=common_ns), result
+            case NewSeed(number):
+                attempt, result = self._judge_with_control(attempt_id, self.runner.run(number), number)
+                return replace(attempt, pinned_ns=pinned_ns), result
+            case Branch(number, pinned_ms):
+                branch = replace(replay.schedule, pins=Pins(end_ns=pinned_ms * MS) if pinned_ms else None)
+                return self._judge_with_control(attempt_id, self.runner.play(branch, number), number)
+            case Variation():
+                return self._vary(attempt_id)
+            case _:
+                assert_never(attempt_id)
+
+    def _vary(self, variation: Variation) -> tuple[Attempt, Result]:
+        replay, original = self.runner.replay, self.original
+        settings, schedule = variations.vary(replay.settings, replay.schedule, variation)
+        if schedule:
+            result = self.runner.play(schedule, variations.get_seed_step(variation))
+        else:
+            result = run_settings(settings)
+            # A new run has other faults, and enough operations. So a build that refuses most of them does not pass.
+            unproved = original.unproved and {*original.unproved} - {"load"}
+            original = replace(original, unproved=unproved, ineffective=None)
+        attempt = original.judge(variation, result)
+        if attempt.outcome in RED and replay.source.folder:
+            attempt = replace(attempt, folder=save_attempt(result, settings, replay.source.folder))
+        return attempt, result
+
+    def _judge_with_control(
+        self, attempt_id: AttemptId, result: Result, number: int
+    ) -> tuple[Attempt, Result]:
+        """Judges a run. If refused operations leave it without a verdict, a run without faults decides (refusals.py)."""
+        original, whole = self.original, self.runner.replay.schedule
+        attempt = original.judge(attempt_id, result)
+        needs_control = attempt.outcome == "unknown" and original.ineffective is not None
+        if not needs_control or refusals.find_refusal(result) is None:
+            return attempt, result
+        control = self.runner.play(reconnect_events(replace(whole, faults=(), pins=None), whole), number)
+        if control.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
+            attempt = original.judge(attempt_id, control)
+            said = [f"without the faults: {each}" for each in (attempt.message, *attempt.messages)]
+            return replace(attempt, message=said[0], messages=tuple(said[1:])), control
+        if problem := refusals.explain_failed_control(result, control):
+            return replace(attempt, message=problem), result
+        return original.judge(attempt_id, refusals.borrow_proofs(result, control)), result
+
+
+class Repeat(Task, frozen=True, kw_only=True):
+    """Makes one attempt to repeat a failure of the run in `folder`. Answers with `encode_attempt`."""
+
+    answer = dict[str, Any]
 
     failure: Failure
     number: int
+    """The result of `encode_id`."""
     own: dict[str, str]
     """The settings that only the user may choose, such as hosts, as text."""
     known: frozenset[str] = frozenset()
@@ -233,19 +249,21 @@ class Repeat(Task, frozen=True, kw_only=True):
         return with_control + START_ATTEMPTS * find_world(s.world).attempt_seconds
 
     def __str__(self) -> str:
-        return Attempt(self.number, "unknown").name
+        return str(decode_id(self.number))
 
-    def run(self) -> Attempt:
-        make, settings, failures = _prepare(self.folder, self.failure, tuple(self.own.items()))
-        attempt, result = make(self.number)
-        others = OtherFailures(Path(self.folder), {*self.known, *(each.symptom for each in failures)})
-        return replace(attempt, folder=attempt.folder or others.keep(result, settings))
+    def run(self) -> dict[str, Any]:
+        maker = _prepare(self.folder, self.failure, tuple(self.own.items()))
+        attempt, result = maker.make(decode_id(self.number))
+        others = OtherFailures(
+            Path(self.folder), {*self.known, *(each.symptom for each in maker.original.failures)}
+        )
+        folder = attempt.folder or others.keep(result, maker.runner.replay.settings)
+        return encode_attempt(replace(attempt, folder=folder))
 
 
 @lru_cache(maxsize=1)
-def _prepare(
-    run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]
-) -> tuple[Maker, Settings, list[Failure]]:
+def _prepare(run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]) -> Maker:
+    """Reads the run only once for all attempts of a worker."""
     source, own, planted = inputs.read(Path(run)), dict(chosen), apply.current()
     replay = inputs.plan_replay(source, own, own.get("world"))
     settings = replace(replay.settings, planted_bug=planted and planted.planted_bug)
@@ -254,7 +272,8 @@ def _prepare(
     failures = [failure, *(each for each in source.list_failures() if each.symptom != failure.symptom)]
     result = replace(source.result, history=history, repeated=source.schedule)
     original = Original.of(result, failures, is_shrunk="shrunk_from" in source.environment)
-    return original.prepare(replace(replay, settings=settings), resource_limits.SECONDS), settings, failures
+    runner = replaying.Runner(replace(replay, settings=settings), seconds_max=resource_limits.SECONDS)
+    return Maker(original, runner)
 
 
 class Repeater(msgspec.Struct, frozen=True):
@@ -272,7 +291,7 @@ class Repeater(msgspec.Struct, frozen=True):
     """Receives the folder of each attempt that was saved, and the `name` of its build."""
 
     def repeat(
-        self, build: Build, own: Mapping[str, str], numbers: Sequence[int], name: str = ""
+        self, build: Build, own: Mapping[str, str], ids: Sequence[AttemptId], name: str = ""
     ) -> Generator[Attempt]:
         """Yields each attempt when it ends. If a process dies or hangs, its attempt is an error."""
         saved = run_folder.read_run(self.run).settings
@@ -284,18 +303,18 @@ class Repeater(msgspec.Struct, frozen=True):
                 settings=settings,
                 folder=folder,
                 failure=self.failure,
-                number=each,
+                number=encode_id(each),
                 own=dict(own),
                 known=frozenset(known),
             )
-            for each in numbers
+            for each in ids
         )
         with closing(self.executor.run_all(tasks, build, self.is_late)) as answers:
             for task, answer in answers:
                 if not isinstance(answer, NoAnswer):
-                    if answer.folder:
-                        known.update(each.symptom for each in answer.failures)
-                        self.notice(self.run / answer.folder, name)
-                    yield answer
+                    if (attempt := decode_attempt(answer)).folder:
+                        known.update(each.symptom for each in attempt.failures)
+                        self.notice(self.run / attempt.folder, name)
+                    yield attempt
                 elif answer.cause != "stopped":
-                    yield Attempt(task.number, "error", answer.message)
+                    yield Attempt(decode_id(task.number), "error", answer.message)

@@ -17,9 +17,13 @@ from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import BUILT_IN, Settings
 from sunder.harness.reproduce import races, series, variations
-from sunder.harness.reproduce.attempts import Attempt, Original
+from sunder.harness.reproduce.attempt_ids import (
+    AttemptId,
+)
+from sunder.harness.reproduce.attempts import Attempt, Maker, Original
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import Input, Replay
+from sunder.harness.reproduce.replaying import Runner
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps, run_folder
 from sunder.nemeses.schedule import Schedule
@@ -64,10 +68,11 @@ def measure(settings: Settings, shrunk: Shrunk, folder: Path, seconds: float) ->
     original = Original.of(shrunk.result, [shrunk.wanted] if shrunk.wanted else [], is_shrunk=True)
     end = time.monotonic() + seconds
     schedule = races.multiply(shrunk.schedule, find_world(settings.world))
-    make = original.prepare(Replay(Input(name=str(folder), settings=settings, schedule=schedule), settings))
+    source = Input(name=str(folder), settings=settings, schedule=schedule)
+    maker = Maker(original, Runner(Replay(source, settings)))
 
-    def make_in_time(numbers: Sequence[int]) -> Generator[Attempt]:
-        return (make(number)[0] for number in numbers if time.monotonic() < end)
+    def make_in_time(ids: Sequence[AttemptId]) -> Generator[Attempt]:
+        return (maker.make(each)[0] for each in ids if time.monotonic() < end)
 
     attempts = series.Series("the build that was shrunk", make_in_time, folder)
     with suppress(KeyboardInterrupt):  # the test is still worth writing

@@ -14,10 +14,18 @@ from msgspec.structs import replace
 from sunder.checkers.registry import find_checker
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Branch,
+    NewSeed,
+    Variation,
+    list_new_runs,
+    list_new_seeds,
+)
+from sunder.harness.reproduce.attempts import Attempt
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.reproduce.series import ALIKE_FAILURES_MIN, FILE, UNSEEN_MAX, Series
-from sunder.harness.reproduce.variations import list_new_runs
 
 OLD_VARIATIONS = 15
 """How far to search the old build for another failure."""
@@ -111,7 +119,7 @@ class Others:
             after=bool(after),
             entry=self.entries.get(failure.symptom, ""),
             is_ignored=failure.is_named(self.ignored),
-            seen_in="the saved run" if attempt is self.original else f"{series.name}, {attempt.name}",
+            seen_in="the saved run" if attempt is self.original else f"{series.name}, {attempt.id}",
             path=str(run / path) if (run := series.run or self.new.run) else "",
         )
 
@@ -137,26 +145,26 @@ class Others:
             return failure.symptom in self.entries or any(self._find_old(failure))
 
         if not is_known():
-            self.old.extend([red.number])
+            self.old.extend([red.id])
         if not is_known() and red.folder and self.new.run and self.open_old:
             self._repeats.append(repeats := self.open_old(self.new.run / red.folder, failure))
             repeats.count_only(failure)
-            repeats.extend(range(1 + CHECKPOINTS[0]), "failed")
-        if red.number >= ORIGINAL:
-            _extend(self.old, range(1, 1 + CHECKPOINTS[1]), until=is_known)
+            repeats.extend([ORIGINAL, *list_new_seeds(CHECKPOINTS[0])], "failed")
+        if not isinstance(red.id, Variation):
+            _extend(self.old, list_new_seeds(CHECKPOINTS[1]), until=is_known)
         _extend(self.old, list_new_runs(OLD_VARIATIONS), until=is_known)
         return is_known()
 
     def _has_grown(self, failure: Failure) -> bool:
         old, new = self.old, self.new
-        for numbers in (_list_repeats(new), [each for each in new.attempts if each < ORIGINAL]):
-            after = _count(new, failure, numbers)
+        for ids in (_list_repeats(new), [each for each in new.attempts if isinstance(each, Variation)]):
+            after = _count(new, failure, ids)
 
-            def is_ruled_out(numbers: Sequence[int] = numbers, after: Rate = after) -> bool:
-                return not Rate(_count(old, failure, numbers).matched, after.times).is_lower_than(after)
+            def is_ruled_out(ids: Sequence[AttemptId] = ids, after: Rate = after) -> bool:
+                return not Rate(_count(old, failure, ids).matched, after.times).is_lower_than(after)
 
-            _extend(old, numbers, until=is_ruled_out)
-            if _count(old, failure, numbers).is_lower_than(after):
+            _extend(old, ids, until=is_ruled_out)
+            if _count(old, failure, ids).is_lower_than(after):
                 return True
         return self._is_new_in_schedule(failure)
 
@@ -168,9 +176,9 @@ class Others:
 
         if not count(self.new) or failure.is_among(self.original.failures):
             return False
-        numbers = range(1, 1 + UNSEEN_MAX)
-        _extend(self.old, numbers, until=lambda: count(self.old) > 0)
-        _extend(self.new, numbers, until=lambda: count(self.old) > 0 or count(self.new) >= ALIKE_FAILURES_MIN)
+        ids = list_new_seeds(UNSEEN_MAX)
+        _extend(self.old, ids, until=lambda: count(self.old) > 0)
+        _extend(self.new, ids, until=lambda: count(self.old) > 0 or count(self.new) >= ALIKE_FAILURES_MIN)
         return not count(self.old) and count(self.new) >= ALIKE_FAILURES_MIN
 
     def _has_tested(self, attempt: Attempt) -> bool:
@@ -194,18 +202,18 @@ def _find(series: Series, failure: Failure) -> Iterator[tuple[Series, Attempt]]:
     return ((series, each) for each in series.attempts.values() if failure.is_among(each.failures))
 
 
-def _list_repeats(series: Series) -> list[int]:
-    """Returns the numbers of the attempts that have repeated the schedule with new seeds."""
-    return [each for each in series.attempts if each > ORIGINAL]
+def _list_repeats(series: Series) -> list[AttemptId]:
+    """Returns the ids of the attempts that have repeated the schedule with new seeds."""
+    return [each for each in series.attempts if isinstance(each, NewSeed | Branch)]
 
 
-def _count(series: Series, failure: Failure, numbers: Sequence[int]) -> Rate:
-    made = [series.attempts[each] for each in numbers if each in series.attempts]
+def _count(series: Series, failure: Failure, ids: Sequence[AttemptId]) -> Rate:
+    made = [series.attempts[each] for each in ids if each in series.attempts]
     return Rate(sum(failure.is_among(each.failures) for each in made), len(made))
 
 
-def _extend(series: Series, numbers: Sequence[int], until: Callable[[], bool]) -> None:
-    for first in range(0, len(numbers), CHECKPOINTS[0]):
+def _extend(series: Series, ids: Sequence[AttemptId], until: Callable[[], bool]) -> None:
+    for first in range(0, len(ids), CHECKPOINTS[0]):
         if until():
             return
-        series.extend(numbers[first : first + CHECKPOINTS[0]])
+        series.extend(ids[first : first + CHECKPOINTS[0]])

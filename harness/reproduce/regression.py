@@ -14,10 +14,15 @@ from sunder.harness.config.project.place import FILE, find_file
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import races
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+)
+from sunder.harness.reproduce.attempts import Attempt, Maker, Original
 from sunder.harness.reproduce.changes import explain_scheduling
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.inputs import of_schedule, plan_replay
+from sunder.harness.reproduce.replaying import Runner
 from sunder.harness.reproduce.series import Series
 from sunder.harness.reproduce.variations import COUNT
 from sunder.harness.worlds.simulator.world import Simulator
@@ -65,21 +70,21 @@ def replay_in_test(
         load(str(find_file() or name) if name == FILE else name, is_default=False)
     replay = plan_replay(of_schedule(schedule, world), own)
     source = replace(replay.source, schedule=races.multiply(replay.source.schedule, kind))
-    run = Original((), unproved, ineffective, broken).prepare(replace(replay, source=source))
-    results: dict[int, Result] = {}
+    maker = Maker(Original((), unproved, ineffective, broken), Runner(replace(replay, source=source)))
+    results: dict[AttemptId, Result] = {}
 
-    def make(numbers: Sequence[int]) -> Generator[Attempt]:
-        for number in numbers:
-            attempt, result = run(number)
-            if number == ORIGINAL or attempt.outcome == "failed":
-                results[number] = result
+    def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
+        for each in ids:
+            attempt, result = maker.make(each)
+            if each == ORIGINAL or attempt.outcome == "failed":
+                results[each] = result
             yield attempt
 
     series = Series("this build", make, ignored=ignore)
     passes = series.passes(Rate(failed, times, void)) and series.survives(variations)
     if red := series.find("failed"):
         screen.note(f"{red} ({', '.join(each.fingerprint for each in red.failures)})")
-        return results[red.number]
+        return results[red.id]
     if not passes and (problem := series.find_void()):
         raise AssertionError(f"{problem.message}, so this test proves nothing: shrink the failure again")
     if warning := explain_scheduling(world, scheduling):

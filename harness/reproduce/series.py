@@ -16,6 +16,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -23,9 +24,18 @@ from msgspec.structs import replace
 from sunder.harness.common import screen
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
-from sunder.harness.reproduce.attempts import BRANCHES, ORIGINAL, RED, Attempt, Outcome
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Branch,
+    NewSeed,
+    Variation,
+    list_new_runs,
+    list_new_seeds,
+    list_variations,
+)
+from sunder.harness.reproduce.attempts import RED, Attempt, Outcome, decode_attempt, encode_attempt
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
-from sunder.harness.reproduce.variations import OTHER_GAPS, get_kind, list_new_runs
 from sunder.harness.results import environment
 from sunder.history import limits
 from sunder.history.generator import MS
@@ -44,14 +54,14 @@ FREQUENT = Rate(4, 10)
 TEST_ATTEMPTS, TEST_ATTEMPTS_MAX = 10, 20
 """How many attempts a regression test makes if the rate of its failure is unknown, and if the failure is rare."""
 
-Make = Callable[[Sequence[int]], Generator[Attempt]]
-"""Makes the attempts with these numbers. It ends early if the time is up."""
+Make = Callable[[Sequence[AttemptId]], Generator[Attempt]]
+"""Makes the attempts with these ids. It ends early if the time is up."""
 
 
 class _Line(msgspec.Struct):
     build: str
     key: str
-    attempt: Attempt
+    attempt: dict[str, Any]
     stamp: str = "--"
 
 
@@ -69,7 +79,7 @@ class Series:
     failure: Failure | None = None
     """The failure that counts. By default, all failures of the original run do."""
     tell: Callable[[Series, Attempt], None] = lambda series, attempt: None
-    attempts: dict[int, Attempt] = field(default_factory=dict[int, Attempt])
+    attempts: dict[AttemptId, Attempt] = field(default_factory=dict[AttemptId, Attempt])
     world: str = ""
     """The world of the attempts, if the user has chosen one."""
     needs: frozenset[str] = frozenset()
@@ -89,13 +99,13 @@ class Series:
         for each in [*self.attempts.values()]:
             self._add(each)
 
-    def extend(self, numbers: Sequence[int], *until: Outcome) -> None:
+    def extend(self, ids: Sequence[AttemptId], *until: Outcome) -> None:
         """Makes those of the attempts that are missing. Stops if one has an outcome in `until`."""
         saved = read_series(self.run, self.world).get(self.key) if self.run else None
         for attempt in saved.attempts.values() if saved else ():
-            if attempt.outcome != "error" and (attempt.number >= ORIGINAL or attempt.number in numbers):
+            if attempt.outcome != "error" and (attempt.id in ids or not isinstance(attempt.id, Variation)):
                 self._add(attempt)
-        missing = [number for number in numbers if number not in self.attempts]
+        missing = [each for each in ids if each not in self.attempts]
         if not missing or self.make is None or self.find(*until) or self._is_broken():
             return
         with closing(self.make(missing)) as made:
@@ -106,19 +116,20 @@ class Series:
                     break
 
     def rate(self, times: int = CHECKPOINTS[-1]) -> Rate:
-        """Sums up the attempts so far, up to the number `times`."""
-        counts = Counter(each.outcome for each in self._apply_needs() if ORIGINAL < each.number <= times)
+        """Sums up those of the first `times` attempts with new seeds that have been made."""
+        counted = {*list_new_seeds(times)}
+        counts = Counter(each.outcome for each in self._apply_needs() if each.id in counted)
         return Rate(counts["failed"], counts.total(), counts["unknown"] + counts["error"])
 
     def measure_at(self, times: int) -> Rate | None:
         """Returns the rate in the first `times` attempts, or None if they cannot be made."""
-        self.extend(range(1, times + 1))
+        self.extend(list_new_seeds(times))
         rate = self.rate(times)
         return rate if rate.times == times or self.make is None else None
 
     def shows(self, times: int, *also: Outcome) -> bool | None:
         """Whether one of `times` attempts fails. None if most of them say nothing, or cannot be made."""
-        self.extend(range(1, times + 1), "failed", *also)
+        self.extend(list_new_seeds(times), "failed", *also)
         if self.find("failed", *also):
             return True
         rate = self.rate(times)
@@ -139,7 +150,7 @@ class Series:
         `before` is the rate on a build with the bug, which decides how many attempts are needed.
         """
         times_min, shows = count_test_attempts(before), None
-        self.extend(range(times_min + 1), *RED)
+        self.extend([ORIGINAL, *list_new_seeds(times_min)], *RED)
         if self.pinned_ns:  # the pins may not fit the code any more
             self.select_branches(0, *RED).measure_at(TEST_ATTEMPTS_MAX)
         for times in (each for each in CHECKPOINTS if times_min <= each <= TEST_ATTEMPTS_MAX):
@@ -152,12 +163,12 @@ class Series:
 
     def survives(self, count: int) -> bool | None:
         """Whether none of so many variations fails. None if one hangs or cannot be made, or most new runs have no verdict."""
-        self.extend(numbers := range(-1, -1 - count, -1), *RED)
+        self.extend(ids := list_variations(count), *RED)
         if self.find(*RED):
             return False
-        if any(n not in self.attempts or self.attempts[n].outcome == "error" for n in numbers):
+        if any(each not in self.attempts or self.attempts[each].outcome == "error" for each in ids):
             return None
-        runs = [self.attempts[n].outcome for n in list_new_runs(count)]
+        runs = [self.attempts[each].outcome for each in list_new_runs(count)]
         return True if 2 * runs.count("passed") >= len(runs) else None
 
     def select_new_runs(self, *until: Outcome) -> Series:
@@ -167,13 +178,15 @@ class Series:
     def select_branches(self, pinned_ns: int, *until: Outcome) -> Series:
         """Returns a series whose attempts keep the choices of the failure until this time, and draw all later ones anew."""
         name = f"with other seeds from {pinned_ns // MS / 1e3:g} s on" if pinned_ns >= MS else "without pins"
-        return self._select(name, lambda number: BRANCHES * (pinned_ns // MS + 1) + number, until)
+        return self._select(name, lambda number: Branch(number, pinned_ns // MS), until)
 
-    def _select(self, name: str, renumber: Callable[[int], int], until: Sequence[Outcome]) -> Series:
-        def make(numbers: Sequence[int]) -> Generator[Attempt]:
-            own = {number: renumber(number) if number > ORIGINAL else number for number in numbers}
+    def _select(self, name: str, choose: Callable[[int], AttemptId], until: Sequence[Outcome]) -> Series:
+        """Returns a view of this series, in which the attempt `choose(n)` takes the place of `NewSeed(n)`."""
+
+        def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
+            own = {each: choose(each.number) if isinstance(each, NewSeed) else each for each in ids}
             self.extend([*own.values()], *until)
-            return (replace(self.attempts[own[n]], number=n) for n in numbers if own[n] in self.attempts)
+            return (replace(self.attempts[own[each]], id=each) for each in ids if own[each] in self.attempts)
 
         return Series(f"{self.name}, {name}", make)
 
@@ -195,10 +208,10 @@ class Series:
         return max((each.pinned_ns for each in self.attempts.values()), default=0)
 
     def find_void(self) -> Attempt | None:
-        """Returns the first attempt without a verdict. Other gaps often leave a fault without effect, so they do not count."""
+        """Returns the first attempt without a verdict. Skips the variations with other pauses, whose faults often miss."""
         for each in self._apply_needs():
-            has_other_gaps = each.number < ORIGINAL and get_kind(each.number) == OTHER_GAPS
-            if each.outcome == "error" or (each.outcome == "unknown" and not has_other_gaps):
+            has_other_pauses = isinstance(each.id, Variation) and not each.id.is_new_run
+            if each.outcome == "error" or (each.outcome == "unknown" and not has_other_pauses):
                 return each
         return None
 
@@ -212,8 +225,12 @@ class Series:
     def _apply_needs(self) -> Generator[Attempt]:
         for each in self.attempts.values():
             missed = self.needs.difference(each.tested)
-            if missed and each.number >= ORIGINAL and each.outcome in ("passed", "failed differently"):
-                yield Attempt(each.number, "unknown", f"unlike all failures, it did not test {min(missed)}")
+            if (
+                missed
+                and not isinstance(each.id, Variation)
+                and each.outcome in ("passed", "failed differently")
+            ):
+                yield Attempt(each.id, "unknown", f"unlike all failures, it did not test {min(missed)}")
             else:
                 yield each
 
@@ -231,19 +248,21 @@ class Series:
             attempt = replace(
                 attempt, outcome="failed differently", message=attempt.quote([*undeclared, *shown][0])
             )
-        is_other = attempt.outcome == "failed differently" or (attempt.number < ORIGINAL and not self.failure)
+        is_other = attempt.outcome == "failed differently" or (
+            isinstance(attempt.id, Variation) and not self.failure
+        )
         if is_other and shown and not undeclared:
             message = f"it shows only other failures: {', '.join(each.fingerprint for each in shown)}"
             attempt = replace(
                 attempt, outcome="passed" if self.passes_despite(attempt) else "unknown", message=message
             )
-        self.attempts[attempt.number] = attempt
+        self.attempts[attempt.id] = attempt
         return attempt
 
     def _save(self, attempt: Attempt) -> None:
         if self.run is None:
             return
-        line = _Line(self.name, self.key, attempt, _make_stamp(self.run, self.world))
+        line = _Line(self.name, self.key, encode_attempt(attempt), _make_stamp(self.run, self.world))
         # In a folder from a stranger, the file may be a link or a pipe.
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
@@ -329,8 +348,8 @@ def read_series(run: Path, world: str) -> dict[str, Series]:
         for text in limits.read_stored_file(run / FILE).splitlines():
             with suppress(ValueError, msgspec.MsgspecError, RecursionError):
                 if (line := msgspec.json.decode(text, type=_Line)).stamp == stamp:
-                    series = found.setdefault(line.key, Series(line.build))
-                    series.attempts[line.attempt.number] = line.attempt
+                    attempt = decode_attempt(line.attempt)
+                    found.setdefault(line.key, Series(line.build)).attempts[attempt.id] = attempt
     return found
 
 

@@ -1,8 +1,8 @@
 """Searches around a failure, because a wrong fix often only moves the bug away from one schedule.
 
-Variations are attempts with negative numbers. Three kinds take turns:
+A variation uses one of three methods, which take turns:
 
-* the schedule, with other gaps between its events;
+* the schedule, with other pauses between its events;
 * a new run, which searches as a campaign does, but only with the kinds of faults and the tuning of the schedule;
 * a new run with all faults and settings that the failure had before shrinking, which may reach the bug in another way.
 """
@@ -16,6 +16,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
+from sunder.harness.reproduce.attempt_ids import Method, Variation
 from sunder.harness.reproduce.conditions import list_faults
 from sunder.machine.draws import Draws
 from sunder.nemeses.draw import choose
@@ -25,41 +26,31 @@ from sunder.nemeses.schedule import Schedule, reseeded
 COUNT = 30
 """How many variations a build must survive, unless the user chooses."""
 
-KINDS = OTHER_GAPS, NEEDED_FAULTS, ALL_FAULTS = (
-    "other gaps",
-    "a new run with the needed faults",
-    "a new run with all faults",
-)
-
 FACTORS = (0.001, 0.01, 0.1, 0.5, 1, 1, 1, 2, 4)
-"""Each gap is multiplied by one of these. On average, the schedule keeps its length."""
+"""Each pause is multiplied by one of these. On average, the schedule keeps its length."""
 
 ELECTIONS = 20
 """The length of a new run with faults, in election timeouts."""
 
 
-def get_kind(number: int) -> str:
-    return KINDS[(-number - 1) % len(KINDS)]
+def get_seed_step(variation: Variation) -> int:
+    """Returns what a variation adds to the seed. It counts down, so that no attempt with a new seed has the same one."""
+    return -variation.number
 
 
-def list_new_runs(count: int) -> list[int]:
-    """Returns the numbers of the new runs among the first variations."""
-    return [number for number in range(-1, -1 - count, -1) if get_kind(number) != OTHER_GAPS]
-
-
-def vary(settings: Settings, schedule: Schedule, number: int) -> tuple[Settings, Schedule | None]:
+def vary(settings: Settings, schedule: Schedule, variation: Variation) -> tuple[Settings, Schedule | None]:
     """Returns the settings of a variation, and its schedule unless it is a new run."""
-    schedule = replace(schedule, pins=None)  # with them, all variations would have one seed
-    if (kind := get_kind(number)) != OTHER_GAPS:
+    step, schedule = get_seed_step(variation), replace(schedule, pins=None)  # pins would keep the seed
+    if variation.is_new_run:
         with suppress(UsageError):  # some faults are possible only in a written schedule
-            return _plan_run(settings, reseeded(schedule, number), kind), None
-    draw = Draws(schedule.seed, "gaps", number)
+            return _plan_run(settings, reseeded(schedule, step), variation.method), None
+    draw = Draws(schedule.seed, "gaps", step)
     return settings, change_gaps(schedule, lambda at_ns, gap_ns: gap_ns * choose(FACTORS, draw, at_ns))
 
 
-def _plan_run(settings: Settings, schedule: Schedule, kind: str) -> Settings:
+def _plan_run(settings: Settings, schedule: Schedule, method: Method) -> Settings:
     test = make_test(settings, schedule)
-    if kind == NEEDED_FAULTS:
+    if method == "a new run with the needed faults":
         needed = families_in(schedule.faults)
         if any(each.startswith("power-loss") for each in list_faults(schedule)):
             needed.add("power")

@@ -28,7 +28,13 @@ from sunder.harness.config import loading, plugins
 from sunder.harness.judging import sources
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, series, variations
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, Repeater
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Variation,
+    encode_id,
+)
+from sunder.harness.reproduce.attempts import Attempt, Original, Repeater, encode_attempt
 from sunder.harness.reproduce.changes import check_scheduling, note_sabotage
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
@@ -207,7 +213,7 @@ def _read_original(source: inputs.Input) -> Attempt:
 
 def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
     old, new = comparison.measured
-    varied = [each for each in comparison.new.attempts.values() if each.number < ORIGINAL]
+    varied = [each for each in comparison.new.attempts.values() if isinstance(each.id, Variation)]
     checkpoint = max(
         (n for n in CHECKPOINTS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)),
         default=0,
@@ -216,13 +222,17 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
     asked, others = comparison.others.asked, comparison.others.list_all()
     if as_json:
         said = {"answer": answer.word, "message": answer.reason, "next": answer.step, "certainty": certainty}
-        runs = {"before": _describe(old), "after": _describe(new), "variations": varied}
+        runs = {
+            "before": _describe(old),
+            "after": _describe(new),
+            "variations": [*map(encode_attempt, varied)],
+        }
         screen.json(said | {"failure": asked.fingerprint, "others": others} | runs)
         return
     screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
     screen.prose(f"asked    {asked}")
     if red := comparison.find_failure():
-        screen.prose(f"seen     on {comparison.new.name}, in {red.name}")
+        screen.prose(f"seen     on {comparison.new.name}, in {red.id}")
     else:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
@@ -253,11 +263,8 @@ def _print_other(other: Other) -> None:
 def _describe(each: Series) -> dict[str, Any]:
     rate = each.rate()
     counts = {"times": rate.times, "failed": rate.matched, "void": rate.void, "interval": rate.interval}
-    return {
-        "build": each.name,
-        **counts,
-        "attempts": [each.attempts[n] for n in sorted(each.attempts) if n >= ORIGINAL],
-    }
+    ids = sorted((one for one in each.attempts if not isinstance(one, Variation)), key=encode_id)
+    return {"build": each.name, **counts, "attempts": [encode_attempt(each.attempts[one]) for one in ids]}
 
 
 def _find_repository(command: str) -> Repository:
@@ -316,7 +323,7 @@ class Builds:
     def _open_here(self, name: str, build: Build, own: dict[str, str]) -> Series:
         repeater = self.repeater
 
-        def make(numbers: Sequence[int]) -> Generator[Attempt]:
+        def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
             try:
                 if self.repository is not None:  # a commit may have replaced an image of the same name
                     repeater.tell(f"building {name}")
@@ -325,7 +332,7 @@ class Builds:
                 if not repeater.is_late():
                     raise
             repeater.tell(f"repeating the failure on {name}")
-            yield from repeater.repeat(build, own, numbers)
+            yield from repeater.repeat(build, own, ids)
 
         if not build.variables:  # a compose file may need them
             inputs.plan_replay(self.source, own, own.get("world"))

@@ -15,7 +15,15 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import attempts, refusals, replaying, variations
-from sunder.harness.reproduce.attempts import START_ATTEMPTS, Attempt, Original, Repeat
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Branch,
+    NewSeed,
+    Variation,
+    list_new_runs,
+)
+from sunder.harness.reproduce.attempts import START_ATTEMPTS, Attempt, Maker, Original, Repeat
 from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -58,14 +66,16 @@ def test_an_attempt_may_leave_open_what_the_failure_left_open_unless_that_is_abo
     health = "node:n1", "formation", "heal:kill", "progress", "errors"
     for name in ("load", "fault:kill", *health):
         outcomes = [
-            Original((), before, None).judge(1, result(name)).outcome for before in ((), (name,), None)
+            Original((), before, None).judge(NewSeed(1), result(name)).outcome
+            for before in ((), (name,), None)
         ]
         assert outcomes == (["unknown"] * 3 if name in health else ["unknown", "passed", "passed"]), name
 
 
 def test_each_fault_of_a_small_run_must_have_an_effect_if_it_had_one_before() -> None:
     messages = [
-        Original((), (), before).judge(1, result(history=IDLE_KILL)).message for before in ((), (1,), None)
+        Original((), (), before).judge(NewSeed(1), result(history=IDLE_KILL)).message
+        for before in ((), (1,), None)
     ]
     assert messages == ["fault 1, a kill, had no effect", "", ""]
 
@@ -85,12 +95,14 @@ def test_the_original_notes_what_its_run_has_broken_and_left_open() -> None:
 def test_an_attempt_fails_in_the_same_way_if_it_shows_any_failure_of_the_original() -> None:
     for wanted in ([], [LOST], [STALE, LOST], [STALE]):
         outcome = "failed differently" if wanted == [STALE] else "failed"
-        assert Original(wanted, (), (), ["cart"]).judge(1, result(shows=LOST)) == Attempt(
-            1, outcome, "said", (LOST,), ("cart",), messages=("",)
+        assert Original(wanted, (), (), ["cart"]).judge(NewSeed(1), result(shows=LOST)) == Attempt(
+            NewSeed(1), outcome, "said", (LOST,), ("cart",), messages=("",)
         )
     original = Original([], (), (), ["cart"])
-    assert original.judge(1, result()) == Attempt(1, "passed", tested=("cart",))
-    assert original.judge(1, replace(result(), verdict=Valid.HARNESS_ERROR)) == Attempt(1, "error", "said")
+    assert original.judge(NewSeed(1), result()) == Attempt(NewSeed(1), "passed", tested=("cart",))
+    assert original.judge(NewSeed(1), replace(result(), verdict=Valid.HARNESS_ERROR)) == Attempt(
+        NewSeed(1), "error", "said"
+    )
 
 
 def fake_runs(monkeypatch: pytest.MonkeyPatch, *results: Result) -> list[tuple[Schedule, int]]:
@@ -102,37 +114,37 @@ def fake_runs(monkeypatch: pytest.MonkeyPatch, *results: Result) -> list[tuple[S
     return played
 
 
-def attempt(original: Original, number: int, pins: Pins | None = None) -> Attempt:
+def attempt(original: Original, attempt_id: AttemptId, pins: Pins | None = None) -> Attempt:
     source = Input(
         name="run", settings=SETTINGS, schedule=replace(SCHEDULE, pins=pins), environment={"scheduled": True}
     )
-    return original.prepare(Replay(source, SETTINGS))(number)[0]
+    return Maker(original, replaying.Runner(Replay(source, SETTINGS))).make(attempt_id)[0]
 
 
 @pytest.mark.parametrize(
-    ("number", "name", "pins", "turn"),
+    ("attempt_id", "name", "pins", "turn"),
     [
-        (0, "the run with the original seed", Pins(end_ns=0), 0),
-        (3, "attempt 3", Pins(end_ns=0), 3),
-        (1_003, "branch 3", None, 3),
-        (2_003, "branch 3", Pins(end_ns=10**6), 3),
-        (-1, "variation 1 (other gaps)", None, -1),
+        (ORIGINAL, "the run with the original seed", Pins(end_ns=0), 0),
+        (NewSeed(3), "attempt 3", Pins(end_ns=0), 3),
+        (Branch(3, 0), "branch 3", None, 3),
+        (Branch(3, 1), "branch 3", Pins(end_ns=10**6), 3),
+        (Variation(1), "variation 1 (other pauses)", None, -1),
     ],
 )
-def test_the_number_of_an_attempt_chooses_its_pins_and_its_seed(
-    monkeypatch: pytest.MonkeyPatch, number: int, name: str, pins: Pins | None, turn: int
+def test_the_id_of_an_attempt_chooses_its_pins_and_its_seed(
+    monkeypatch: pytest.MonkeyPatch, attempt_id: AttemptId, name: str, pins: Pins | None, turn: int
 ) -> None:
     played = fake_runs(monkeypatch, result())
-    made = attempt(Original((), (), ()), number, Pins(end_ns=0))
+    made = attempt(Original((), (), ()), attempt_id, Pins(end_ns=0))
     assert [(schedule.pins, each) for schedule, each in played] == [(pins, turn)]
-    assert (made.name, made.pinned_ns) == (name, number in (0, 3))
+    assert (str(made.id), made.pinned_ns) == (name, attempt_id in (ORIGINAL, NewSeed(3)))
 
 
 def test_a_new_run_must_carry_its_load_but_may_have_faults_without_an_effect(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     fake_runs(monkeypatch, *[result("load")] * 2, *[result(history=IDLE_KILL)] * 2)
-    outcomes = [attempt(Original((), ["load"], ()), number).outcome for number in (-1, -2, -1, -2)]
+    outcomes = [attempt(Original((), ["load"], ()), Variation(n)).outcome for n in (1, 2, 1, 2)]
     assert outcomes == ["passed", "unknown", "unknown", "passed"]
 
 
@@ -154,13 +166,23 @@ def test_a_run_without_faults_decides_about_a_small_run_with_refusals(
 ) -> None:
     monkeypatch.setattr(refusals, "find_refusal", lambda _: "a put")
     played = fake_runs(monkeypatch, result("load"), control, result("load"), result())
-    assert str(attempt(Original((), (), ()), 3, Pins())).startswith(f"attempt 3: {said}")
+    assert str(attempt(Original((), (), ()), NewSeed(3), Pins())).startswith(f"attempt 3: {said}")
     assert played[1] == (replace(SCHEDULE, faults=()), 3)
-    assert [attempt(Original((), (), idle), 3).outcome for idle in (None, ())] == ["unknown", "passed"]
+    assert [attempt(Original((), (), idle), NewSeed(3)).outcome for idle in (None, ())] == [
+        "unknown",
+        "passed",
+    ]
 
 
-def test_variations_take_turns_with_other_gaps_the_needed_faults_and_all_faults() -> None:
-    varied = [variations.vary(SETTINGS, SCHEDULE, -n) for n in range(1, 7)]
+def test_the_control_of_a_branch_has_the_seed_of_the_branch(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(refusals, "find_refusal", lambda _: "a put")
+    played = fake_runs(monkeypatch, result("load"), result())
+    attempt(Original((), (), ()), Branch(3, 0))
+    assert [step for _, step in played] == [3, 3]
+
+
+def test_variations_take_turns_with_other_pauses_the_needed_faults_and_all_faults() -> None:
+    varied = [variations.vary(SETTINGS, SCHEDULE, Variation(n)) for n in range(1, 7)]
     assert [bool(schedule) or (s.nemesis, s.seed) for s, schedule in varied] == [
         True,
         (("kill",), 48),
@@ -169,8 +191,8 @@ def test_variations_take_turns_with_other_gaps_the_needed_faults_and_all_faults(
         (("kill",), 45),
         (SETTINGS.nemesis, 44),
     ]
-    assert variations.list_new_runs(5) == [-2, -3, -5]
-    gaps: Iterator[Any] = (variations.vary(SETTINGS, SCHEDULE, -n)[1] for n in range(1, 200, 3))
+    assert [each.number for each in list_new_runs(5)] == [2, 3, 5]
+    gaps: Iterator[Any] = (variations.vary(SETTINGS, SCHEDULE, Variation(n))[1] for n in range(1, 200, 3))
     assert {each.length_ns for each in gaps} == {1, 10, 100, 500, 1_000, 2_000, 4_000}
 
 
@@ -186,7 +208,7 @@ def test_a_new_run_has_the_families_that_can_repeat_the_needed_faults(
     fault: Any, families: tuple[str, ...]
 ) -> None:
     schedule = replace(SCHEDULE, faults=(TimedFault(0, fault),))
-    assert variations.vary(replace(SETTINGS, world="lockstep"), schedule, -2)[0].nemesis == families
+    assert variations.vary(replace(SETTINGS, world="lockstep"), schedule, Variation(2))[0].nemesis == families
 
 
 @pytest.mark.parametrize(
@@ -203,7 +225,7 @@ def test_a_new_run_is_dense_if_it_has_faults_and_measures_no_times(
     changes: dict[str, Any], is_dense: bool, has_weather: bool
 ) -> None:
     run, schedule = variations.vary(
-        settings := replace(SETTINGS, **changes), replace(SCHEDULE, faults=()), -3
+        settings := replace(SETTINGS, **changes), replace(SCHEDULE, faults=()), Variation(3)
     )
     assert (schedule, run.dense, run.weather, run.rounds, run.fail_fast) == (
         None,
@@ -229,7 +251,7 @@ def test_an_attempt_lists_the_failpoints_that_it_hit_and_the_maintenance_that_wo
     history = history.replace(
         "UNSYNCED", SEND_UNSYNCED.replace(" ", r"\u0020")
     )  # a space would end the value
-    made = Original((), (), None).judge(1, result(history=history))
+    made = Original((), (), None).judge(NewSeed(1), result(history=history))
     assert made.tested == ("the failpoint `sync`", "the operation `compact`")
 
 
@@ -239,14 +261,15 @@ def test_a_power_loss_that_found_all_data_synced_proves_its_fault_but_not_its_he
     nemesis ok     power-loss {"verified":false,"before":{"n1":{"process":"running","unsynced":0}},"after":{}}
     """
     made = [
-        Original((), (), ()).judge(1, result(each, history=history)) for each in ("fault:power", "heal:power")
+        Original((), (), ()).judge(NewSeed(1), result(each, history=history))
+        for each in ("fault:power", "heal:power")
     ]
     assert [each.outcome for each in made] == ["passed", "unknown"]
 
 
 def test_an_attempt_says_until_when_its_choices_were_pinned(monkeypatch: pytest.MonkeyPatch) -> None:
     fake_runs(monkeypatch, *[result()] * 3)
-    made = [attempt(Original((), (), ()), 3, pins) for pins in (None, Pins(end_ns=0), Pins(2, 70))]
+    made = [attempt(Original((), (), ()), NewSeed(3), pins) for pins in (None, Pins(end_ns=0), Pins(2, 70))]
     assert [(each.pinned_ns, each.common_ns) for each in made] == [(0, 0), (1, 0), (70, 0)]
 
 
@@ -254,11 +277,11 @@ def test_a_new_run_passes_if_nothing_is_known_of_what_the_failure_left_open(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     fake_runs(monkeypatch, result("load"))
-    assert attempt(Original((), None, None), -2).outcome == "passed"
+    assert attempt(Original((), None, None), Variation(2)).outcome == "passed"
 
 
 def test_an_attempt_proves_nothing_about_a_broken_guarantee_that_it_has_not_judged() -> None:
-    made = Original((), (), None, ("causality",)).judge(1, result())
+    made = Original((), (), None, ("causality",)).judge(NewSeed(1), result())
     assert (made.outcome, made.message) == ("unknown", "causality was not judged")
 
 

@@ -20,7 +20,17 @@ from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.reproduce import inputs, series, variations
-from sunder.harness.reproduce.attempts import BRANCHES, Attempt, Original, Outcome, Repeater
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Branch,
+    NewSeed,
+    Variation,
+    decode_id,
+    encode_id,
+    list_new_seeds,
+)
+from sunder.harness.reproduce.attempts import Attempt, Original, Outcome, Repeater
 from sunder.harness.reproduce.confidence import CERTAINTY_MIN, CHECKPOINTS, Rate
 from sunder.harness.reproduce.executor import Build, NoAnswer
 from sunder.nemeses.pins import Pins
@@ -53,13 +63,13 @@ def run(failure: Path, tmp_path: Path) -> str:
     return str(shutil.copytree(failure, tmp_path / "run"))
 
 
-def play(letters: str, numbers: Sequence[int]) -> Generator[Attempt]:
+def play(letters: str, numbers: Sequence[AttemptId]) -> Generator[Attempt]:
     """The first letter is the outcome of the original seed. The others repeat. Those after a blank are for variations."""
     repeats, _, varied = letters.partition(" ")
-    for n in numbers:
+    for n in map(encode_id, numbers):
         turns = (varied or ".") if n < 0 else repeats[1:] if n else repeats[0]
         letter = turns[(abs(n) - 1) % len(turns)]
-        yield Attempt(n, LETTERS[letter], f"reason {n}", (DIVERGED,) if letter in "MD" else ())
+        yield Attempt(decode_id(n), LETTERS[letter], f"reason {n}", (DIVERGED,) if letter in "MD" else ())
 
 
 @pytest.fixture
@@ -67,8 +77,10 @@ def script(monkeypatch: pytest.MonkeyPatch) -> Script:
     def set_outcomes(**builds: str) -> list[int]:
         made: list[int] = []
 
-        def repeat(_: Repeater, build: Build, _own: object, numbers: Sequence[int]) -> Generator[Attempt]:
-            made.extend(numbers)
+        def repeat(
+            _: Repeater, build: Build, _own: object, numbers: Sequence[AttemptId]
+        ) -> Generator[Attempt]:
+            made.extend(map(encode_id, numbers))
             return play(builds[build.variables.get("V", "new")], numbers)
 
         monkeypatch.setattr(Repeater, "repeat", repeat)
@@ -127,9 +139,13 @@ def test_a_rare_failure_is_fixed_only_by_a_build_that_meets_its_choices(
 ) -> None:
     """The failure needs the choices of its first two seconds. The new build never fails, and leaves its course at `common_s`."""
 
-    def repeat(_: Repeater, build: Build, _own: object, numbers: Sequence[int]) -> Generator[Attempt]:
+    def repeat(_: Repeater, build: Build, _own: object, numbers: Sequence[AttemptId]) -> Generator[Attempt]:
         for number in numbers:
-            kept_s = (number // BRANCHES - 1) / 1000 if number > BRANCHES else pinned_s * (number > 0)
+            kept_s = (
+                number.pinned_ms / 1000
+                if isinstance(number, Branch)
+                else pinned_s * isinstance(number, NewSeed)
+            )
             outcome = "failed" if build.variables["V"] == "old" and kept_s >= 2 else "passed"
             yield Attempt(number, outcome, pinned_ns=pinned_s * 10**9, common_ns=common_s * 10**9)
 
@@ -139,7 +155,9 @@ def test_a_rare_failure_is_fixed_only_by_a_build_that_meets_its_choices(
 
 def test_variations_of_a_pinned_failure_have_seeds_of_their_own(failure: Path) -> None:
     source = inputs.read(failure)
-    varied = [variations.vary(source.settings, replace(source.schedule, pins=Pins()), n) for n in (-2, -5)]
+    varied = [
+        variations.vary(source.settings, replace(source.schedule, pins=Pins()), Variation(n)) for n in (2, 5)
+    ]
     assert len({source.schedule.seed, *(settings.seed for settings, _ in varied)}) == 3
 
 
@@ -163,8 +181,8 @@ def test_the_answer_quotes_the_worst_failure_that_is_not_ignored(
 ) -> None:
     source = inputs.read(Path(run))
     result = sunder.check(run)
-    attempt = Original((), (), ()).judge(0, result)
-    monkeypatch.setattr(Repeater, "repeat", lambda *words: (replace(attempt, number=n) for n in words[-1]))
+    attempt = Original((), (), ()).judge(ORIGINAL, result)
+    monkeypatch.setattr(Repeater, "repeat", lambda *words: (replace(attempt, id=n) for n in words[-1]))
     worst, *rest = source.list_failures()
     other = next(each for each in rest if each.symptom != worst.symptom)
     for words, asked in (((), worst), (("--ignore", worst.symptom), other)):
@@ -252,7 +270,9 @@ def test_attempts_of_another_folder_or_world_are_made_again(run: str) -> None:
 def test_a_build_must_reach_the_failpoints_that_all_failures_have_hit(
     outcome: Outcome, failpoint: str, is_rarer: bool | None
 ) -> None:
-    old = series.Series("", lambda ns: (Attempt(n, "failed", tested=("sync", f"rare{n % 2}")) for n in ns))
+    old = series.Series(
+        "", lambda ns: (Attempt(n, "failed", tested=("sync", f"rare{n.number % 2}")) for n in ns)
+    )
     new = series.Series("", lambda ns: (Attempt(n, outcome, tested=(failpoint,)) for n in ns))
     assert series.is_rarer(new, old) is is_rarer
 
@@ -289,9 +309,11 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
     full = sunder.run(workload="cart", nemesis="kill", time="2s", nodes=3, seed=1)
     empty = sunder.replay(replace(full.schedule, faults=()))
     original = Original.of(full, (), is_shrunk=True)
-    assert [original.judge(1, each).outcome for each in (full, empty)] == ["passed", "unknown"]
+    assert [original.judge(NewSeed(1), each).outcome for each in (full, empty)] == ["passed", "unknown"]
     assert (
-        Original([Failure("dynamo", "other", "kind")], (), ()).judge(1, sunder.check(failure)).outcome
+        Original([Failure("dynamo", "other", "kind")], (), ())
+        .judge(NewSeed(1), sunder.check(failure))
+        .outcome
         == "failed differently"
     )
 
@@ -300,10 +322,10 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
         return replace(full, obligations=tuple(changed))
 
     for stuck in (change("node:n1", Status.OPEN), change("errors", Status.OPEN)):
-        assert Original.of(stuck, (), is_shrunk=True).judge(1, stuck).outcome == "unknown"
+        assert Original.of(stuck, (), is_shrunk=True).judge(NewSeed(1), stuck).outcome == "unknown"
     lost = Original.of(sunder.check(failure), (), is_shrunk=False)
-    assert lost.judge(1, change("cart", Status.WAIVED)).message == "cart was not judged"
-    assert original.judge(1, replace(full, obligations=())).outcome == "unknown"
+    assert lost.judge(NewSeed(1), change("cart", Status.WAIVED)).message == "cart was not judged"
+    assert original.judge(NewSeed(1), replace(full, obligations=())).outcome == "unknown"
 
 
 @pytest.mark.parametrize("share", [0.2, 0.5])
@@ -358,5 +380,5 @@ def test_a_worker_that_hangs_is_an_error_but_one_that_was_stopped_is_no_attempt(
         )
 
     executor: Any = SimpleNamespace(run_all=run_all)
-    made = Repeater(executor, failure, DIVERGED, lambda: False, print).repeat(Build(), {}, [1, 2, 3])
+    made = Repeater(executor, failure, DIVERGED, lambda: False, print).repeat(Build(), {}, list_new_seeds(3))
     assert [*map(str, made)] == ["attempt 1: passed", "attempt 2: error: silent"]

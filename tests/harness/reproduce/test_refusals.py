@@ -8,10 +8,14 @@ from msgspec.structs import replace
 
 import sunder
 from sunder.harness.databases.txdb import TxdbClient
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+)
+from sunder.harness.reproduce.attempts import Attempt, Maker, Original
 from sunder.harness.reproduce.inputs import Replay, of_schedule
 from sunder.harness.reproduce.refusals import find_refusal
 from sunder.harness.reproduce.regression import replay_in_test
+from sunder.harness.reproduce.replaying import Runner
 from sunder.history.op import ENDED_EARLY, NEMESIS, Op
 
 Spoil = Callable[[Callable[[Any], Any]], None]
@@ -69,7 +73,9 @@ def test_a_conflict_before_the_fault_is_no_refusal() -> None:
 
 def make_attempt(**changes: object) -> tuple[Attempt, sunder.Result]:
     source = of_schedule(WRITE_WITHOUT_MAJORITY | changes, "sim")
-    return Original((), (), (), ["transactions"]).prepare(Replay(source, source.settings))(ORIGINAL)
+    return Maker(Original((), (), (), ["transactions"]), Runner(Replay(source, source.settings))).make(
+        ORIGINAL
+    )
 
 
 def test_no_control_stands_in_for_a_fault_without_effect() -> None:

@@ -1,5 +1,6 @@
 """The statistics of `sunder fixed` against their definitions, and each decision of a series at its limits."""
 
+import json
 from collections.abc import Generator, Sequence
 from itertools import combinations, product
 from pathlib import Path
@@ -8,11 +9,29 @@ from typing import Any
 import pytest
 
 from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Branch,
+    NewSeed,
+    Variation,
+    decode_id,
+    encode_id,
+    list_new_seeds,
+    list_variations,
+)
 from sunder.harness.reproduce.attempts import Attempt, Outcome
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
 from sunder.harness.reproduce.old_failures import Others
-from sunder.harness.reproduce.series import Series, align, count_test_attempts, find_baseline, is_rarer
+from sunder.harness.reproduce.series import (
+    Series,
+    align,
+    count_test_attempts,
+    find_baseline,
+    is_rarer,
+    read_series,
+)
 
 MS = 10**6
 LOST, STALE, SLOW = (Failure("dynamo", "cart", each) for each in ("lost", "stale", "slow"))
@@ -26,20 +45,22 @@ LETTERS: dict[str, tuple[Outcome, tuple[Failure, ...]]] = {
     "B": ("failed", (STALE, LOST)),
     "d": ("failed differently", (STALE,)),  # and it has ended early
 }
-SAVED = Attempt(0, "failed", failures=(LOST,), operations=100)
+SAVED = Attempt(ORIGINAL, "failed", failures=(LOST,), operations=100)
 
 
 def build(seeds: str, varied: str = ".", original: str = ".", **fields: Any) -> Series:
     """Each letter is the outcome of an attempt, and the letters repeat. At `|`, the time is up."""
 
-    def make(numbers: Sequence[int]) -> Generator[Attempt]:
-        for number in numbers:
+    def make(numbers: Sequence[AttemptId]) -> Generator[Attempt]:
+        for number in map(encode_id, numbers):
             letters = varied if number < 0 else seeds if number else original
             if "|" in letters[: abs(number) or 1]:
                 return
             outcome, failures = LETTERS[letter := letters[(abs(number) - 1) % len(letters)]]
             messages, operations = tuple(each.kind for each in failures), 10 if letter == "d" else 100
-            yield Attempt(number, outcome, "", failures, messages=messages, operations=operations, **fields)
+            yield Attempt(
+                decode_id(number), outcome, "", failures, messages=messages, operations=operations, **fields
+            )
 
     return Series("build", make)
 
@@ -150,7 +171,7 @@ def test_a_regression_test_also_tries_twenty_seeds_without_its_pins() -> None:
 def test_a_comparison_ends_at_the_first_checkpoint_that_decides(
     one: str, other: str, answer: bool | None, made: int
 ) -> None:
-    (series := build(one)).extend([0])
+    (series := build(one)).extend([ORIGINAL])
     assert (is_rarer(series, build(other)), series.rate().times) == (answer, made)
 
 
@@ -191,14 +212,15 @@ def test_two_builds_branch_off_where_they_part(
 ) -> None:
     new, old = build(".", common_ns=common_ms * MS), build(seeds, pinned_ns=pinned_ms * MS)
     for each in align(new, old):
-        each.extend([1])
-    assert max(new.attempts) == first and (first == 1 or first in old.attempts)
+        each.extend([NewSeed(1)])
+    last = max(new.attempts, key=encode_id)
+    assert last == decode_id(first) and (last == NewSeed(1) or last in old.attempts)
 
 
 def test_an_attempt_with_only_ignored_bugs_has_no_verdict_unless_it_shows_the_failure() -> None:
     series = build("FD2.", "F", "F")
     series.ignored = LOST.symptom, STALE.fingerprint
-    series.extend(range(-1, 5))
+    series.extend([Variation(1), ORIGINAL, *list_new_seeds(4)])
     assert [each.outcome for each in series.attempts.values()] == [
         "unknown",
         "failed",
@@ -208,7 +230,7 @@ def test_an_attempt_with_only_ignored_bugs_has_no_verdict_unless_it_shows_the_fa
         "passed",
     ]
     series.count_only(LOST)
-    assert series.attempts[-1].outcome == "failed"
+    assert series.attempts[Variation(1)].outcome == "failed"
     series.count_only(STALE)
     assert series.rate() == Rate(2, 4, void=1)
 
@@ -217,21 +239,34 @@ def test_a_series_names_its_first_attempt_without_a_verdict() -> None:
     series = build(".F", "?.")
     series.needs = frozenset(["sync"])
     for numbers, said in [
-        ([-1, -2], "no attempt with a new seed has ended"),
-        ([1], "no attempt gave a verdict; attempt 1: unknown: unlike all failures, it did not test sync"),
-        ([2], "failed in 1 of 2 attempts, 1 without a verdict (rate 21% to 100%)"),
+        (list_variations(2), "no attempt with a new seed has ended"),
+        (
+            [NewSeed(1)],
+            "no attempt gave a verdict; attempt 1: unknown: unlike all failures, it did not test sync",
+        ),
+        ([NewSeed(2)], "failed in 1 of 2 attempts, 1 without a verdict (rate 21% to 100%)"),
     ]:
         series.extend(numbers)
         assert str(series) == f"build: {said}"
+
+
+def test_attempts_are_saved_and_read_in_the_format_of_earlier_releases(tmp_path: Path) -> None:
+    ids = [ORIGINAL, NewSeed(2), Variation(2), Branch(2, 500)]
+    Series("", build(".").make, tmp_path).extend(ids)
+    saved = [json.loads(line)["attempt"] for line in (tmp_path / "attempts.jsonl").read_text().splitlines()]
+    assert [(each["number"], "id" in each) for each in saved] == [(n, False) for n in (0, 2, -2, 501_002)]
+    assert [*read_series(tmp_path, "")[""].attempts] == ids
 
 
 def test_a_series_continues_its_own_attempts_and_the_oldest_failing_one_is_the_baseline(
     tmp_path: Path,
 ) -> None:
     for letters in (".", "F.", "F"):
-        Series(letters, build(letters).make, tmp_path, key=letters).extend(range(-2, 3))
-    (later := Series("later", None, tmp_path, key="F.")).extend([-1])
-    assert ([*later.attempts], later.rate()) == ([-1, 0, 1, 2], Rate(1, 2))
+        Series(letters, build(letters).make, tmp_path, key=letters).extend(
+            [*list_variations(2), ORIGINAL, *list_new_seeds(2)]
+        )
+    (later := Series("later", None, tmp_path, key="F.")).extend([Variation(1)])
+    assert ([*later.attempts], later.rate()) == ([Variation(1), ORIGINAL, *list_new_seeds(2)], Rate(1, 2))
     assert (baseline := find_baseline(tmp_path)) and baseline.name == "F."
 
 
@@ -326,11 +361,11 @@ def test_a_failed_variation_points_to_its_report_and_measures_the_build_for_the_
 
 def test_a_regression_test_makes_all_its_attempts_before_it_leaves_its_pins() -> None:
     series = build("....F", pinned_ns=1)
-    assert (series.passes(Rate(5, 5)), [*series.attempts]) == (False, [*range(6)])
+    assert (series.passes(Rate(5, 5)), [*series.attempts]) == (False, [ORIGINAL, *list_new_seeds(5)])
 
 
 def test_counting_only_one_failure_changes_no_attempt_without_failures() -> None:
-    (series := build(".?EFD")).extend(range(1, 6))
+    (series := build(".?EFD")).extend(list_new_seeds(5))
     series.count_only(STALE)
     outcomes = [each.outcome for each in series.attempts.values()]
     assert outcomes == ["passed", "unknown", "error", "failed differently", "failed"]

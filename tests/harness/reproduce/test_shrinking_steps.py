@@ -401,7 +401,7 @@ def test_lockstep_drops_the_earlier_faults_and_lets_the_first_leader_take_over(
     monkeypatch.setattr(passes, "REDUCING", {})
     monkeypatch.setattr(passes, "POLISHING", {})
     set_witness(monkeypatch)
-    monkeypatch.setattr(Input, "pace", lambda source, _: source.schedule)
+    monkeypatch.setattr(inputs.Replay, "schedule", property(lambda replay: replay.source.schedule))
     monkeypatch.setattr(excerpts, "_can_swap_roles", lambda _: True)
     found = shrink_while(monkeypatch, needs, "lockstep", ops=tuple(ops), faults=tuple(faults))
     assert [each.fault for each in found.schedule.faults] == [Pause(("n1",))]

@@ -8,6 +8,10 @@ import pytest
 from commands import ROOT, python
 
 from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    Variation,
+)
 from sunder.harness.reproduce.attempts import Attempt
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.old_failures import Others
@@ -52,6 +56,8 @@ def test_a_sync_once_a_second_is_no_fix(tmp_path: Path) -> None:
 
 def test_a_build_that_hangs_in_one_variation_is_not_fixed() -> None:
     old = Series("old", lambda numbers: (Attempt(n, "failed") for n in numbers))
-    new = Series("new", lambda numbers: (Attempt(n, "error" if n == -28 else "passed") for n in numbers))
-    others = Others(Failure("kv", "lost_writes", "lost"), old, new, Attempt(0, "failed"))
+    new = Series(
+        "new", lambda numbers: (Attempt(n, "error" if n == Variation(28) else "passed") for n in numbers)
+    )
+    others = Others(Failure("kv", "lost_writes", "lost"), old, new, Attempt(ORIGINAL, "failed"))
     assert Comparison(others, 30).decide(5, lambda: True).word == "undecided"

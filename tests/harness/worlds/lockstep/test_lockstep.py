@@ -29,8 +29,14 @@ from sunder.harness.config import plugins
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.reproduce import inputs
-from sunder.harness.reproduce.attempts import BRANCHES, ORIGINAL, Original
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    Branch,
+    NewSeed,
+)
+from sunder.harness.reproduce.attempts import Maker, Original
 from sunder.harness.reproduce.changes import find_common_ns
+from sunder.harness.reproduce.replaying import Runner
 from sunder.history import capture
 from sunder.history.generator import SECOND
 from sunder.history.journal import read_journal
@@ -344,7 +350,7 @@ def test_a_node_is_killed_at_a_file_operation_and_at_a_log_line(place: Path) -> 
     )
     assert (
         "the failpoint `before sync log`"
-        in Original((), (), None).judge(1, check(place / "runs/latest")).tested
+        in Original((), (), None).judge(NewSeed(1), check(place / "runs/latest")).tested
     )
 
 
@@ -419,9 +425,9 @@ def system(failed: Path, workdir: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
 @pytest.mark.usefixtures("system")
 def test_a_branch_follows_the_course_of_its_failure_only_while_its_choices_are_pinned() -> None:
     source = inputs.read(Path("runs/latest"))
-    make = Original((), None, None).prepare(inputs.plan_replay(source, {}))
+    make = Maker(Original((), None, None), Runner(inputs.plan_replay(source, {}))).make
     assert make(ORIGINAL)[0].common_ns > SECOND
-    _, branch = make(BRANCHES * 501 + 1)
+    _, branch = make(Branch(1, 500))
     assert 0.49 < find_common_ns(source, branch) / SECOND < 0.7
 
 

@@ -9,6 +9,9 @@ from commands import python
 
 from sunder import check
 from sunder.harness.judging.result import Result
+from sunder.harness.reproduce.attempt_ids import (
+    NewSeed,
+)
 from sunder.harness.reproduce.attempts import Original
 from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.history.history import History
@@ -46,7 +49,7 @@ def test_a_sync_ends_the_crashes_at_messages_with_unsynced_data_and_passes_as_a_
         history = run(tmp_path, f"--nodes 1 --rate 20 --time 2s --option syncs={syncs}", crash(0.1, name))
         assert list_hits(history) == [hit]
         results.append(check(tmp_path / "runs/latest"))
-    before, after = (Original.of(results[0], (), is_shrunk=True).judge(1, each) for each in results)
+    before, after = (Original.of(results[0], (), is_shrunk=True).judge(NewSeed(1), each) for each in results)
     assert (after.outcome, after.message, after.tested) == ("passed", "", before.tested)
 
 
