@@ -170,7 +170,8 @@ class History:
     def nemesis(self) -> tuple[Operation, ...]:
         """The faults and their heals.
 
-        Maintenance is left out: it must break nothing, so it explains nothing. So are the `first_crashes`.
+        It leaves out maintenance, which must break nothing, and so cannot explain a failure. It also leaves out the
+        `first_crashes`, which can explain one, but come before any client works.
         """
         own = (o for o in self.harness_operations if o.process == NEMESIS)
         return tuple(o for o in own if o.invoke.meta.get("family") not in (MAINTENANCE, FIRST_START))

@@ -145,7 +145,7 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
         return slowest if slowest and self.seconds is not None and slowest.lower > self.seconds else None
 
 
-class Snapshot(msgspec.Struct, frozen=True):
+class ReplicaComparison(msgspec.Struct, frozen=True):
     """One comparison of all replicas. `what` says what differs, and the observations in `proof` show it."""
 
     at_ns: int
@@ -158,7 +158,7 @@ class Snapshot(msgspec.Struct, frozen=True):
 
 class Measured(msgspec.Struct, frozen=True):
     agreement: Agreement
-    last_difference: Snapshot | None
+    last_difference: ReplicaComparison | None
 
 
 def rounds(history: History) -> list[tuple[Operation, Round]]:
@@ -199,7 +199,9 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             rounds=() if time.is_cut_short else (bounds,),
             cut_short=(bounds,) if time.is_cut_short else (),
         )
-        difference = Snapshot(time.began_ns + time.lower_ns, 1, time.what, (snapshot,)) if time.what else None
+        difference = (
+            ReplicaComparison(time.began_ns + time.lower_ns, 1, time.what, (snapshot,)) if time.what else None
+        )
         if time.is_quiet:
             quiet[time.round] = Measured(agreement, difference)
         else:
@@ -282,7 +284,7 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
     healed_ns = history.event(begin).time
     if read := [(op, each) for op, each in rounds(history) if len(each.nodes) > 1]:
         snapshots = [
-            Snapshot(op.invoke.time, each.differing, describe_keys(each), (op,)) for op, each in read
+            ReplicaComparison(op.invoke.time, each.differing, describe_keys(each), (op,)) for op, each in read
         ]
         agreed_ns, differed_ns = read[-1][1].agreed_ns, read[-1][1].differed_ns
     elif snapshots := _until_agreement([*_compare_digests(history, begin)], healed_ns):
@@ -318,7 +320,7 @@ def describe_keys(each: Round) -> str:
     return f"{', '.join(each.behind)} still {verb}{others} on {keys}"
 
 
-def _until_agreement(snapshots: list[Snapshot], healed_ns: int) -> list[Snapshot]:
+def _until_agreement(snapshots: list[ReplicaComparison], healed_ns: int) -> list[ReplicaComparison]:
     """Leaves out the comparisons after the first agreement.
 
     New writes and expiring values make replicas differ again for a moment. But if replicas differ for the whole second half
@@ -335,7 +337,7 @@ def _until_agreement(snapshots: list[Snapshot], healed_ns: int) -> list[Snapshot
     return snapshots[: agreed[0] + 1]
 
 
-def _compare_digests(history: History, begin: int) -> Iterator[Snapshot]:
+def _compare_digests(history: History, begin: int) -> Iterator[ReplicaComparison]:
     """Compares the latest digests of all nodes during the recovery.
 
     A difference counts only after all nodes have been observed again. Otherwise, an old digest could make it look longer.
@@ -358,7 +360,7 @@ def _compare_digests(history: History, begin: int) -> Iterator[Snapshot]:
             fresh, agreed = set[str | None](), not compared.differing
 
 
-def _compare(digests: dict[str | None, Operation], history: History) -> Snapshot:
+def _compare(digests: dict[str | None, Operation], history: History) -> ReplicaComparison:
     """Compares the digests of each token range. A primary replica without a digest has no data in this range."""
     primaries = history.once(_primaries_of_ranges)
     by_range: dict[str, dict[str | None, list[Operation]]] = {}
@@ -373,11 +375,13 @@ def _compare(digests: dict[str | None, Operation], history: History) -> Snapshot
         span: sorted(groups.values(), key=len) for span, groups in by_range.items() if len(groups) > 1
     }
     if not differing:
-        return Snapshot(max(snapshot.invoke.time for snapshot in digests.values()), 0, "", ())
+        return ReplicaComparison(max(snapshot.invoke.time for snapshot in digests.values()), 0, "", ())
     span, ((odd, *_), *_, (usual, *_)) = next(iter(differing.items()))
     more = f" (and {len(differing) - 1} more)" if len(differing) > 1 else ""
     what = f"{odd.node} and {usual.node} still reported different digests of the token range {span}{more}"
-    return Snapshot(min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual), span)
+    return ReplicaComparison(
+        min(odd.invoke.time, usual.invoke.time), len(differing), what, (odd, usual), span
+    )
 
 
 def _primaries_of_ranges(history: History) -> dict[str, list[str]]:

@@ -32,7 +32,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.prefix_judge import PrefixJudge
 from sunder.harness.judging.result import Recorded, Result, build_result
-from sunder.harness.judging.verdicts import Failure, Judged, judge
+from sunder.harness.judging.verdicts import HarnessError, Judged, judge
 from sunder.history.journal import read_journal, read_text
 from sunder.history.op import SHORT_VALUES
 from sunder.history.stream import has_operations
@@ -186,13 +186,13 @@ def _record_in_world(
 
 
 def _judge(test: Test, recorded: Recorded, live: JudgeProcess | PrefixJudge | None) -> Judged:
-    failure = _find_failure(recorded)
+    error = _find_error(recorded)
     if live is not None and not isinstance(live, PrefixJudge) and is_judged_live(test):
-        return live.conclude(failure)
+        return live.conclude(error)
     history = read_journal(recorded.journal)
-    return Judged(judge(history, failure=failure, witnesses=test.observes), history)
+    return Judged(judge(history, error=error, witnesses=test.observes), history)
 
 
-def _find_failure(recorded: Recorded) -> Failure | None:
+def _find_error(recorded: Recorded) -> HarnessError | None:
     """Returns the first error of sunder. The history lacks it if the error kept sunder from writing it."""
-    return Failure(recorded.errors[0], recorded.is_partial) if recorded.errors else None
+    return HarnessError(recorded.errors[0], recorded.is_partial) if recorded.errors else None

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from sunder.harness.judging.live import Findings, JudgeFailed, Question
 from sunder.harness.judging.prefix_judge import PrefixJudge
-from sunder.harness.judging.verdicts import Failure, Judged, prepare_header
+from sunder.harness.judging.verdicts import HarnessError, Judged, prepare_header
 from sunder.harness.judging.windows import WindowJudge, judge_windows
 from sunder.history.stream import JournalStream
 
@@ -28,7 +28,7 @@ DIED = "the process that judges the windows has ended, perhaps for lack of memor
 
 
 class _Conclude(NamedTuple):
-    failure: Failure | None
+    error: HarnessError | None
 
 
 class _Anomaly(NamedTuple):
@@ -80,12 +80,12 @@ class JudgeProcess:
     def ask(self, question: Question) -> Findings:
         return self._request(question, Findings)
 
-    def conclude(self, failure: Failure | None = None) -> Judged:
-        """Returns the verdict on the whole file, even if the second process has died. `failure` is as for `verdicts.judge`."""
+    def conclude(self, error: HarnessError | None = None) -> Judged:
+        """Returns the verdict on the whole file, even if the second process has died. `error` is as for `verdicts.judge`."""
         try:
-            return self._request(_Conclude(failure), Judged)
+            return self._request(_Conclude(error), Judged)
         except JudgeFailed:
-            return judge_windows(self._path, failure=failure)
+            return judge_windows(self._path, error=error)
 
     def close(self) -> None:
         if self._pid:
@@ -162,8 +162,8 @@ class JudgeProcess:
                     pipe.send(Findings(self._anomaly, unsettled=judge.list_unsettled()))
                 case "latest":
                     pipe.send(Findings(self._anomaly, latest=judge.list_latest()))
-                case _Conclude(failure):
-                    pipe.send(judge.conclude(failure))
+                case _Conclude(error):
+                    pipe.send(judge.conclude(error))
 
 
 def _leave_run(pipe: Connection) -> None:

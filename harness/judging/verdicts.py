@@ -35,7 +35,7 @@ _OF_MACHINE = re.compile(r"[\w.]*(?:Problem|NotReady|NoImage|NoEngine|Unreachabl
 """Exceptions with these names mean problems with the machine or the settings, not with sunder."""
 
 
-class Failure(msgspec.Struct, frozen=True):
+class HarnessError(msgspec.Struct, frozen=True):
     """An error of sunder during a run. The last line of `text` says what happened."""
 
     text: str
@@ -57,20 +57,20 @@ def judge(
     chosen: Sequence[str] | None = None,
     *,
     waived: Sequence[str] = (),
-    failure: Failure | None = None,
+    error: HarnessError | None = None,
     around: running.Around = nullcontext,
     witnesses: bool = True,
 ) -> Decision:
     """Judges a history by the obligations in its header. Raises UsageError if a name is unknown.
 
     `chosen` are the checkers that the user names, as in `with_checkers`. `waived` are further obligations that the user
-    waives. `failure` is an error of sunder, which the history may lack.
+    waives. `error` is an error of sunder, which the history may lack.
     """
     history = with_header(
         history, prepare_header(history.header, chosen, waived, is_run=bool(history.phases))
     )
     verdicts = running.check_all(history, select_needed_checkers(history), around=around, witnesses=witnesses)
-    return conclude(history, verdicts, failure)
+    return conclude(history, verdicts, error)
 
 
 def prepare_header(
@@ -83,23 +83,23 @@ def prepare_header(
     return with_waivers(with_checkers(header, chosen or ()), waived)
 
 
-def conclude(history: History, verdicts: Sequence[Verdict], failure: Failure | None = None) -> Decision:
+def conclude(history: History, verdicts: Sequence[Verdict], error: HarnessError | None = None) -> Decision:
     """Returns the decision that follows from the verdicts of the checkers, and from the errors of sunder."""
     header = history.header
-    failures = [*list_failures(history)]
-    errors = [harness_error(each.text) for each in [*filter(None, [failure]), *failures][:1]]
-    if failure is not None:  # if the history lacks it, it came after the last event
-        failures.append(msgspec.structs.replace(failure, since=len(history) * ("safety" in history.phases)))
-    first = min((each for each in failures if each.spoils), key=lambda each: each.since, default=None)
+    causes = [*list_harness_errors(history)]
+    broken = [harness_error(each.text) for each in [*filter(None, [error]), *causes][:1]]
+    if error is not None:  # if the history lacks it, it came after the last event
+        causes.append(msgspec.structs.replace(error, since=len(history) * ("safety" in history.phases)))
+    first = min((each for each in causes if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
     doubts = [*departures.list_doubts(history), *gaps.list_doubts(history)]
-    decision = decide(header.obligations, [*errors, *verdicts], header.waived, failure=doubt, doubts=doubts)
+    decision = decide(header.obligations, [*broken, *verdicts], header.waived, failure=doubt, doubts=doubts)
     if sabotage := explain_sabotage(header.config.get(SABOTAGE)):
         return msgspec.structs.replace(decision, message=f"{decision.message.rstrip('.')}. {sabotage}.")
     return decision
 
 
-def _doubt_later_events(history: History, failure: Failure) -> MayExplain:
+def _doubt_later_events(history: History, error: HarnessError) -> MayExplain:
     """An error may explain an anomaly unless its witness was complete before the error.
 
     The witness of an outage cannot show the answers that are missing. So an error may also explain it if clients went on
@@ -107,13 +107,13 @@ def _doubt_later_events(history: History, failure: Failure) -> MayExplain:
     """
 
     def may_explain(checker: str, anomaly: Anomaly) -> bool:
-        if not anomaly.proof or max(anomaly.proof) >= failure.since:
+        if not anomaly.proof or max(anomaly.proof) >= error.since:
             return True
         if find_checker(checker).needs_recovery and (
-            _OF_MACHINE.match(failure.text) or any(op.index >= failure.since for op in history.client[-1:])
+            _OF_MACHINE.match(error.text) or any(op.index >= error.since for op in history.client[-1:])
         ):
             return True
-        return any(op.type != "info" and op.end >= failure.since for op in history.at(anomaly.proof))
+        return any(op.type != "info" and op.end >= error.since for op in history.at(anomaly.proof))
 
     return may_explain
 
@@ -225,17 +225,17 @@ def select_needed_checkers(history: History) -> list[str]:
     return [name for name in dict.fromkeys([*measuring, *proving]) if name in CHECKERS]
 
 
-def list_failures(history: History) -> Iterator[Failure]:
+def list_harness_errors(history: History) -> Iterator[HarnessError]:
     """Yields the errors of sunder that the history records."""
     for event in history.harness_events:
         if event.process == NEMESIS and event.f == FAILURE:
             since = event.index if event.meta.get("timely") else 0
-            yield Failure(event.error or "no reason was recorded", event.value is not False, since)
+            yield HarnessError(event.error or "no reason was recorded", event.value is not False, since)
     # In a large history, look for errors only in the operations that inject faults, to save time.
     few = history.large or not history.mentions("harness_error")
     for op in history.harness_operations if few else history.operations:
         if op.complete and op.complete.meta.get("harness_error"):
-            yield Failure(op.complete.error or f"{op.f} could not be injected", since=op.index)
+            yield HarnessError(op.complete.error or f"{op.f} could not be injected", since=op.index)
 
 
 def harness_error(text: str) -> Verdict:

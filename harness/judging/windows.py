@@ -184,8 +184,8 @@ class WindowJudge:
             self._announce(verdict)
 
     @without_gc()
-    def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
-        """Judges the rest of the file, and returns the verdict on the whole run. `failure` is as for `verdicts.judge`."""
+    def conclude(self, error: verdicts.HarnessError | None = None) -> Judged:
+        """Judges the rest of the file, and returns the verdict on the whole run. `error` is as for `verdicts.judge`."""
         while self.advance():
             pass
         self._add(self._stream.read_unfinished_line())
@@ -213,9 +213,9 @@ class WindowJudge:
         )
         known |= {verdict.checker: verdict for verdict in check_all(health, others)}
         found = [known[name] for name in needed if name in known]
-        if failure or any(verdicts.list_failures(sample)):  # it matters when the witnesses were complete
+        if error or any(verdicts.list_harness_errors(sample)):  # it matters when the witnesses were complete
             sample = self._illustrate(found)
-        decision = verdicts.conclude(sample, found, failure)
+        decision = verdicts.conclude(sample, found, error)
         return Judged(decision, self._illustrate(decision.checks))
 
     # Reading
@@ -461,7 +461,7 @@ class WindowJudge:
 def judge_windows(
     path: Path,
     header: Header | None = None,
-    failure: verdicts.Failure | None = None,
+    error: verdicts.HarnessError | None = None,
     progress: Callable[[int], None] = lambda events: None,
 ) -> Judged:
     """Judges the journal of a run in windows. `header` replaces its own. Raises Malformed if the file is damaged."""
@@ -469,7 +469,7 @@ def judge_windows(
         judge = WindowJudge(stream, header or verdicts.prepare_header(stream.header))
         while judge.advance():
             progress(len(stream))
-        return judge.conclude(failure)
+        return judge.conclude(error)
 
 
 def _find_window(invocation: Op) -> int:

@@ -26,7 +26,7 @@ NO_CODE = ("*.md", "*.bugs.json")
 """An uncommitted change of these files makes no new revision."""
 
 
-class Build(msgspec.Struct, frozen=True):
+class OwnBuild(msgspec.Struct, frozen=True):
     """The version of this program. Equal builds give the same results in the simulator.
 
     `source` is a hash of all modules, so it also shows uncommitted changes.
@@ -44,13 +44,13 @@ class Build(msgspec.Struct, frozen=True):
 
 
 @cache
-def build() -> Build:
+def build() -> OwnBuild:
     """Returns the version of this program, and a hash of its source code."""
     source = hashlib.sha256()
     for part in PARTS:
         for path in sorted((top() / part).rglob("*.py")):
             source.update(str(path.relative_to(top())).encode() + b"\0" + path.read_bytes() + b"\0")
-    return Build(
+    return OwnBuild(
         version=versions().get("sunder-db", "unknown"),
         source=source.hexdigest()[:8],
         python=".".join(platform.python_version_tuple()[:2]),

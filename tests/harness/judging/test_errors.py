@@ -2,7 +2,7 @@
 
 import pytest
 
-from sunder.harness.judging.verdicts import Failure, judge
+from sunder.harness.judging.verdicts import HarnessError, judge
 from sunder.history.op import Header
 from sunder.history.text import parse
 
@@ -19,9 +19,9 @@ OLD = ['nemesis info harness-error true error="KeyError"']
 BROKEN = ["1 invoke get key=y", "1 info get key=y harness_error=true"]
 
 
-def find_verdict(lines: list[str], failure: Failure | None = None) -> str:
+def find_verdict(lines: list[str], failure: HarnessError | None = None) -> str:
     header = Header(workload="register", guarantees={"linearizability": True, "availability": True})
-    return judge(parse("\n".join(lines), header), failure=failure).verdict
+    return judge(parse("\n".join(lines), header), error=failure).verdict
 
 
 @pytest.mark.parametrize(
@@ -45,10 +45,10 @@ def test_an_anomaly_stands_if_its_witness_was_complete_before_the_first_error(
 
 
 def test_a_broken_machine_explains_an_earlier_outage_but_no_wrong_answer() -> None:
-    lost = Failure("NodeProblem: n1 is gone")
+    lost = HarnessError("NodeProblem: n1 is gone")
     assert find_verdict(LOAD + WRITE + UNREAD, lost) == "harness-error"
     assert find_verdict(LOAD + WRITE + STALE, lost) == "invalid"
 
 
 def test_a_mistake_in_the_set_up_accuses_nobody() -> None:
-    assert find_verdict(WRITE + STALE, Failure("UsageError: a control failed")) == "harness-error"
+    assert find_verdict(WRITE + STALE, HarnessError("UsageError: a control failed")) == "harness-error"

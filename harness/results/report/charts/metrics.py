@@ -15,7 +15,7 @@ Nodes = Mapping[str, Mapping[str, float]]
 """The metrics of each node that answered."""
 
 
-class Chart(msgspec.Struct, frozen=True, kw_only=True):
+class MetricChart(msgspec.Struct, frozen=True, kw_only=True):
     """One metric over time. A value is None if no node answered at that time. The chart marks the `limit` for alerts."""
 
     title: str
@@ -64,7 +64,7 @@ def _find_period_ns(samples: Sequence[Sample]) -> int:
     return PERIOD_NS * max(1, round(gaps[len(gaps) // 4] / PERIOD_NS)) if gaps else PERIOD_NS
 
 
-def charts(samples: Sequence[Sample]) -> list[Chart]:
+def charts(samples: Sequence[Sample]) -> list[MetricChart]:
     """Returns a chart for each metric that was ever above zero."""
     period_ns = _find_period_ns(samples)
     periods: dict[int, dict[str, Mapping[str, float]]] = {}
@@ -74,13 +74,13 @@ def charts(samples: Sequence[Sample]) -> list[Chart]:
             answered[sample.node] = sample.values
     at_us = [number * period_ns // 1_000 for number in periods]
     names = {name for sample in samples for name in sample.values or ()}
-    found: list[Chart] = []
+    found: list[MetricChart] = []
     for metric in METRICS:
         series = [name for name in names if re.match(metric.series, name)]
         values = [*_values(metric, series, periods.values(), period_ns)]
         if any(values):
             title, unit, limit = metric.title, metric.unit, metric.limit
-            found.append(Chart(title=title, unit=unit, at_us=at_us, values=values, limit=limit))
+            found.append(MetricChart(title=title, unit=unit, at_us=at_us, values=values, limit=limit))
     return found
 
 

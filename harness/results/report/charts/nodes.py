@@ -31,7 +31,7 @@ class Line(msgspec.Struct, frozen=True):
     values: list[float | None]
 
 
-class Chart(msgspec.Struct, frozen=True):
+class NodeChart(msgspec.Struct, frozen=True):
     """One quantity of all nodes over time. Latencies have the unit `s`, and get a logarithmic scale."""
 
     title: str
@@ -40,7 +40,7 @@ class Chart(msgspec.Struct, frozen=True):
     limit: float | None
 
 
-def charts(history: History, timeline: Timeline, samples: Sequence[Sample]) -> list[Chart]:
+def charts(history: History, timeline: Timeline, samples: Sequence[Sample]) -> list[NodeChart]:
     """Returns a chart for each quantity that was ever above zero."""
     try:
         limits, usage = (
@@ -86,10 +86,10 @@ def _latencies(timeline: Timeline) -> Iterator[dict[str, Points]]:
         yield found
 
 
-def _chart(title: str, unit: str, points: Mapping[str, Points], limit: float | None = None) -> Chart:
+def _chart(title: str, unit: str, points: Mapping[str, Points], limit: float | None = None) -> NodeChart:
     peaks = {node: max((value or 0 for _, value in own), default=0) for node, own in points.items()}
     shown = sorted((node for node in peaks if peaks[node] > 0), key=lambda node: -peaks[node])[:NODES_MAX]
-    return Chart(title, unit, [_line(node, points[node]) for node in sorted(shown)], limit or None)
+    return NodeChart(title, unit, [_line(node, points[node]) for node in sorted(shown)], limit or None)
 
 
 def _line(node: str, points: Points) -> Line:
