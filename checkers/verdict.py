@@ -11,6 +11,7 @@ from typing import Any, ClassVar, Literal, TypeVar, cast
 import msgspec
 
 from sunder.checkers.scope import Scope
+from sunder.history import plural
 from sunder.history.errors import GARBLED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
@@ -514,7 +515,7 @@ def with_anomalies(verdict: Verdict, kept: Sequence[Anomaly]) -> Verdict:
 def reason_of(anomalies: Sequence[Anomaly], more: int) -> str:
     """Returns the reason of an invalid verdict. `more` is the number of anomalies that are not described."""
     others = len(anomalies) - 1 + more
-    rest = f" (and {others:,} more {'anomaly' if others == 1 else 'anomalies'})" if others else ""
+    rest = f" (and {plural.count(others, 'more anomaly', 'more anomalies')})" if others else ""
     return anomalies[0].message + rest
 
 

@@ -15,7 +15,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from sunder.history import compiled
+from sunder.history import compiled, plural
 from sunder.history.blocks import GZIP, Blocks, compress
 from sunder.history.history import History, Malformed, match_events
 from sunder.history.limits import (
@@ -283,7 +283,7 @@ def _history(header: Header, text: bytes | mmap, begin: int, progress: Progress)
 
 def describe_cut(events: int, rest_bytes: int) -> str:
     """Describes a journal that has the beginning of a further line after this number of events."""
-    return f"line {events + 2} was cut off after {rest_bytes} bytes and was ignored"
+    return f"line {events + 2} was cut off after {plural.count(rest_bytes, 'byte')} and was ignored"
 
 
 def is_event(line: bytes) -> bool:

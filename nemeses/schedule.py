@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from sunder.history import limits
+from sunder.history import limits, plural
 from sunder.history.generator import (
     NEMESIS_THREAD,
     NEVER,
@@ -374,8 +374,8 @@ def _mistake(schedule: Schedule) -> str:
     for i, op in enumerate(schedule.ops):
         if not 0 <= op.thread < schedule.concurrency:
             return (
-                f"operation {i} is for thread {op.thread}, but there are {schedule.concurrency} "
-                "threads, numbered from 0; correct the thread or raise the concurrency"
+                f"operation {i} is for thread {op.thread}, but the schedule has {plural.count(schedule.concurrency, 'thread')}, "
+                "numbered from 0; correct the thread or raise the concurrency"
             )
     latest: dict[int, tuple[int, int]] = {}
     for event in schedule.events:

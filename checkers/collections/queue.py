@@ -16,6 +16,7 @@ from typing import Any, NamedTuple, cast
 from sunder.checkers.guarantees import QueueGuarantee, guarantee_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, how_often
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 
 
@@ -126,7 +127,8 @@ class Queue(Checker):
         if not counts["delivered"]:
             undecided = "no message was delivered"
         elif unclear:
-            undecided = f"{unclear} messages were never delivered, but nothing shows that the queue was empty at the end"
+            messages = plural.count(unclear, "message was", "messages were")
+            undecided = f"{messages} never delivered, but nothing shows that the queue was empty at the end"
         elif alike:
             undecided = (
                 "some messages had equal values, so a message in the wrong order may be an earlier one that was "
@@ -280,7 +282,8 @@ def _find_lost_messages(
     proof = missing[number - 1][1]
     takers = [op for op in unanswered if op.index < proof.event]
     message = (
-        f"at least {most} of {number} undelivered messages {'is' if most == 1 else 'are'} lost: {proof.why}, and the operations "
+        f"at least {most} of {plural.count(number, 'undelivered message')} {'is' if most == 1 else 'are'} lost: "
+        f"{proof.why}, and the operations "
         f"without an answer can have taken only {number - most} of them"
     )
     steps = [(m.send, f"sent {m.value}, which was never delivered") for m, _ in missing[:number]]

@@ -36,6 +36,7 @@ from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
+from sunder.history import plural
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
 
@@ -248,7 +249,7 @@ def _compare_answers(
         ]
     elif counts.keys_diverged:
         not_judged.append(
-            f"that replicas differ on {counts.keys_diverged:,} of {counts.keys:,} keys at the end; "
+            f"that replicas differ on {counts.keys_diverged:,} of {plural.count(counts.keys, 'key')} at the end; "
             "if they must agree, guarantee `converges`, or set `replicas_agree`"
         )
     scope = _cover_comparisons(history, counts.keys)
@@ -412,7 +413,8 @@ def _endless_anti_entropy(history: History) -> list[Anomaly]:
         (o, f"{o.node} has sent {o.value} keys so far, though nothing is written") for o in _growing(turns)
     ]
     message = (
-        f"Endless anti-entropy: the nodes sent {sent[-1] - sent[0]} more keys during {len(sent) - 1} observations, "
+        f"Endless anti-entropy: the nodes sent {plural.count(sent[-1] - sent[0], 'more key')} "
+        f"during {plural.count(len(sent) - 1, 'observation')}, "
         f"though nothing was written"
     )
     return [anomaly("restless", None, message, steps)]

@@ -23,6 +23,7 @@ import msgspec
 
 from sunder.checkers.health.steps import seen_after
 from sunder.checkers.observations import read_observations
+from sunder.history import plural
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE
 
@@ -312,7 +313,7 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
 
 def describe_keys(each: Round) -> str:
     """Says which nodes differ on how many keys."""
-    keys = f"{each.differing:,} of {each.keys:,} keys, such as {each.example}"
+    keys = f"{each.differing:,} of {plural.count(each.keys, 'key')}, such as {each.example}"
     if not each.behind:
         return f"the values still changed for {keys}"
     verb = "differed" if len(each.behind) < len(each.nodes) else "disagreed"

@@ -35,6 +35,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
+from sunder.history import plural
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SHORT_VALUES, Header, is_auditor
@@ -232,13 +233,17 @@ def _prove_readable(load: _Load, late: Mapping[str, str], why: str) -> Proof:
             Availability.name, f"{nodes} did not serve clients again after the last fault ({reason}){why}"
         )
     reads = Scope.of((op for tries in load.final.values() for op in tries if op.type == "ok"), "reads")
-    return mark_met(Availability.name, f"all {len(load.final):,} keys were read after the heal", reads)
+    return mark_met(
+        Availability.name,
+        f"every key was read after the heal ({plural.count(len(load.final), 'key')})",
+        reads,
+    )
 
 
 def _prove_load(history: History, load: _Load, scope: Scope) -> Proof:
     if untested := load.explain_untested():
         return mark_unmet("load", untested)
-    succeeded = f"{load.ok:,} operations succeeded"
+    succeeded = f"{plural.count(load.ok, 'operation')} succeeded"
     if load.windows:
         succeeded += f", {_count_under_faults(history, load):,} of them while a fault was active"
     return _explain_little_load(history, load) or mark_met("load", succeeded, scope)
@@ -558,8 +563,9 @@ def _explain_failed_start(history: History, absent: Iterable[str]) -> str:
 
 
 def _unavailable(key: Any, tries: list[Operation], worked: Operation, why: str) -> Anomaly:
+    which = f"the last of {len(tries)} attempts" if len(tries) > 1 else "the only attempt"
     steps: list[Step] = [
-        (tries[-1], f"the last of {len(tries)} attempts after the heal; none succeeded"),
+        (tries[-1], f"{which} after the heal; none succeeded"),
         (worked, "succeeded, so the cluster was working"),
     ]
     error = next((op.complete.error for op in reversed(tries) if op.complete and op.complete.error), None)

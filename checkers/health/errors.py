@@ -30,6 +30,7 @@ from sunder.checkers.health.operations import (
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
+from sunder.history import plural
 from sunder.history.errors import (
     ANSWERS,
     CLIENT_EXITED,
@@ -125,7 +126,8 @@ class Ledger:
         if OPEN not in sums:
             judged = sums.pop(JUDGED, 0)
             causes = ", ".join(f"{account}: {count:,}" for account, count in sums.items())
-            text = f"of {self.counts.total():,} failed operations, {judged:,} are judged, and {sum(sums.values()):,} explained"
+            failed = plural.count(self.counts.total(), "failed operation")
+            text = f"of {failed}, {plural.count(judged, 'is', 'are')} judged, and {sum(sums.values()):,} explained"
             return mark_met(
                 OBLIGATION,
                 text + (causes and f" ({causes})") if self.counts else "no operation failed",

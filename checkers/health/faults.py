@@ -43,6 +43,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
+from sunder.history import plural
 from sunder.history.cluster_state import SLOW_NS, ClusterState
 from sunder.history.history import History, Operation
 from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Header, Op
@@ -184,15 +185,19 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
         # The user asked for each of these faults. So report it if even one of them had no effect.
         first = f"{missed[0]['fault']} at {missed[0]['at_seconds']:.3f} s ({missed[0]['why']})"
         more = and_more(len(missed) - 1)
-        return mark_untested(name, f"{_faults(len(missed))} of the schedule had no effect: {first}{more}")
+        return mark_untested(
+            name, f"{plural.count(len(missed), 'fault')} of the schedule had no effect: {first}{more}"
+        )
     stopped = (
-        f", and stopped {seen.get('fired', 0):,} packets of the database" if family == "partition" else ""
+        f", and stopped {plural.count(seen.get('fired', 0), 'packet')} of the database"
+        if family == "partition"
+        else ""
     )
     failpoints = [*dict.fromkeys(seen.get("failpoints", ()))]
     where = f", at `{failpoints[0]}`{and_more(len(failpoints) - 1)}" if failpoints else ""
     return mark_met(
         name,
-        f"{seen['verified']} of {_faults(seen['requested'])} took effect{stopped}{where}",
+        f"{seen['verified']} of {plural.count(seen['requested'], 'fault')} took effect{stopped}{where}",
         _cover(history, family, heals=False).counting(seen["verified"], "faults"),
     )
 
@@ -568,13 +573,9 @@ SHOWN = {
 """What each heal has shown if it is proved."""
 
 
-def _faults(count: int) -> str:
-    return f"{count} fault{'s' if count != 1 else ''}"
-
-
 def _summary(seen: dict[str, Any]) -> str:
     if not seen["requested"]:
         return "no such fault was injected: make the run longer, or the interval between faults shorter"
-    return f"{_faults(seen['requested'])} injected, but no effect was observed" + (
+    return f"{plural.count(seen['requested'], 'fault')} injected, but no effect was observed" + (
         f": {seen['error']}" if "error" in seen else ""
     )

@@ -10,6 +10,7 @@ from sunder.checkers.health.formation import serving
 from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
+from sunder.history import plural
 from sunder.history.history import History, Operation
 
 
@@ -53,12 +54,12 @@ class Preload(Checker):
         ]
         if partial:
             op, read = partial[0]
-            why = f"{read.unread} of {read.asked} preloaded values could not be read through {op.node}: {read.error}"
+            why = f"{read.unread} of {plural.count(read.asked, 'preloaded value')} could not be read through {op.node}: {read.error}"
             proof = mark_unmet(self.name, why)
         elif complete:
             proof = mark_met(
                 self.name,
-                f"{reads[0][1].asked} values were read back through {', '.join(complete)}",
+                f"{plural.count(reads[0][1].asked, 'value was', 'values were')} read back through {', '.join(complete)}",
                 Scope.of((op for op, _ in reads), nodes=complete).counting(reads[0][1].asked, "values"),
             )
         else:
@@ -69,7 +70,7 @@ class Preload(Checker):
 def _damage(kind: str, read: Operation, keys: tuple[str, ...], asked: int) -> Anomaly:
     what = "returned nothing" if kind == "lost" else "returned other data"
     message = (
-        f"Preloaded data is {kind}: at the end of the run, {read.node} {what} for {len(keys)} of {asked} values "
+        f"Preloaded data is {kind}: at the end of the run, {read.node} {what} for {len(keys)} of {plural.count(asked, 'value')} "
         f"({ids(keys)})"
     )
     return anomaly(kind, keys[0], message, [(read, f"{read.node} {what} for {ids(keys)}")])

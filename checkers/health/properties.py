@@ -26,6 +26,7 @@ from sunder.checkers.verdict import (
     mark_met,
     mark_unmet,
 )
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
 
@@ -119,7 +120,9 @@ def _proof(
         return mark_unmet(obligation, f"`{name}` never returned a fact, so there was nothing to compare")
     if not calls:
         return mark_met(
-            obligation, f"{len(answers):,} different answers were recorded", Scope.of(answers, "answers")
+            obligation,
+            f"{plural.count(len(answers), 'answer was', 'different answers were')} recorded",
+            Scope.of(answers, "answers"),
         )
     if problem := explain_stop(name, {str(op.node): each for op, each in calls if op.meta.get("healthy")}):
         return mark_unmet(obligation, problem)
@@ -133,7 +136,7 @@ def _proof(
                     f"`{name}` raised {error} on {node} at {time_ns / 1e9:.0f} s, although no fault was active. {ADVICE}",
                 )
     errors = sum(each.errors for _, each in own)
-    failed = f"; {errors:,} more calls got no answer" if errors else ""
+    failed = f"; {plural.count(errors, 'more call')} got no answer" if errors else ""
     nodes, evaluations = (
         [str(node) for node, each in own if each.answers],
         sum(each.answers for _, each in own),

@@ -30,6 +30,7 @@ from sunder.checkers.verdict import (
     mark_met,
     mark_unmet,
 )
+from sunder.history import plural
 from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation
 from sunder.history.op import Header
@@ -214,7 +215,7 @@ def _prove_sampled(header: Header, samples: Samples, name: str) -> Proof:
     count = sum(map(len, amounts.values()))
     return mark_met(
         obligation,
-        f"the highest of {count:,} samples is {resource.text(peaks[top])}, on {top}",
+        f"the highest of {plural.count(count, 'sample')} is {resource.text(peaks[top])}, on {top}",
         Scope.of(op for node in peaks for op, _ in samples[node]).counting(count, "samples"),
     )
 
@@ -230,7 +231,7 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
             slow = f"one took {text(percentiles[node])}" if each.ok else f"{each.info:,} got no answer"
             return mark_unmet(
                 name,
-                f"only {each.ok} operations succeeded through {node}, and {slow}: raise --time or --rate",
+                f"only {plural.count(each.ok, 'operation')} succeeded through {node}, and {slow}: raise --time or --rate",
             )
     for node, own in _list_calm_failures(history).items():
         # A client that gives up before the limit shows neither that it is met, nor that it is broken.
@@ -238,7 +239,7 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
         if count > (1 - QUANTILE) * (total := timeline.tally([node]).total):
             return mark_unmet(
                 name,
-                f"{count:,} of {total:,} operations through {node or 'any node'} got no answer in time, while no fault "
+                f"{count:,} of {plural.count(total, 'operation')} through {node or 'any node'} got no answer in time, while no fault "
                 f"was active: raise --time, and let the client wait longer than {text(limit_ns)}",
             )
     top = max(percentiles, key=percentiles.__getitem__)

@@ -34,6 +34,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
     mark_untested,
 )
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation, match_events
 from sunder.history.op import BACKUP, NEMESIS, PROBE, Op
 from sunder.nemeses.harm import Harm
@@ -147,7 +148,7 @@ def _proof(
     if proved := sum(each.was_changed and bool(each.nodes("saved")) for each in canaries):
         return mark_met(
             name,
-            f"{proved} of {len(done)} restores undid a write that came after the backup",
+            f"{proved} of {plural.count(len(done), 'restore')} undid a write that came after the backup",
             scope.counting(proved, "restores"),
         )
     if not canaries:

@@ -10,6 +10,7 @@ from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.steps import INJECTION, describe_failpoint, seen_after, seen_before
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Anomaly, Proof, Undecidable, anomaly, mark_unmet
+from sunder.history import plural
 from sunder.history.history import History, Operation
 from sunder.nemeses.process import Stop
 
@@ -72,7 +73,7 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
                 doubts.append(f"{text}. The {cover.episode} may explain that. {_ADVICE}")
         if hung:
             step, text, due_ns = hung[0]
-            message = f"Hung stop: {text} ({sum(each.was_killed for each in own)} of its {len(own)} stops). {_ADVICE}"
+            message = f"Hung stop: {text} ({sum(each.was_killed for each in own)} of its {plural.count(len(own), 'stop')}). {_ADVICE}"
             if all(each.was_killed for each in requests):
                 message += ". No stop has worked, so also check that the signal reaches the server"
             yield anomaly(
@@ -91,7 +92,11 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
 def describe_kills(history: History) -> str:
     """Says how many stops needed a kill. Returns "" if none did."""
     outcomes = [each.was_killed for each in list_requests(history)]
-    return f"{sum(outcomes)} of {len(outcomes)} orderly stops needed a kill" if any(outcomes) else ""
+    return (
+        f"{sum(outcomes)} of {plural.count(len(outcomes), 'orderly stop')} needed a kill"
+        if any(outcomes)
+        else ""
+    )
 
 
 def _read_overdue(request: Request) -> Overdue | None:

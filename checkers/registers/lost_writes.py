@@ -45,6 +45,7 @@ from sunder.checkers.verdict import (
     impossible_value,
     value_text,
 )
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import READER
 
@@ -160,7 +161,11 @@ def _explain_overwritten(
     nodes = ", ".join(sorted({read.node for read in finals if read.node}))
     through, where = f" by {write.node}" if write.node else "", f" through {nodes}" if nodes else ""
     fate = "find no value" if left is None else f"return the older value {value_text(left)}"
-    later = f", and so are {len(lost) - 1:,} later ones" if len(lost) > 1 else ""
+    later = (
+        f", and so {'is' if len(lost) == 2 else 'are'} {plural.count(len(lost) - 1, 'later one')}"
+        if len(lost) > 1
+        else ""
+    )
     message = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; the final reads{where} {fate}"
     steps: list[Step] = [
         (write, "acknowledged, so it must stay until a newer write replaces it"),

@@ -33,6 +33,7 @@ from sunder.checkers.verdict import (
     ids,
     is_guaranteed,
 )
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Process
 
@@ -134,7 +135,7 @@ def _explain_undecided(counts: SessionCounts, most: Limits) -> str:
     if not counts.reads_judged:
         return "no read had to show an earlier value, so nothing was tested"
     if counts.cut_short_keys:
-        keys = f"{counts.cut_short_keys} key{'s were' if counts.cut_short_keys > 1 else ' was'}"
+        keys = plural.count(counts.cut_short_keys, "key was", "keys were")
         return f"{keys} judged only in part, because reads had to return more than {most.side_by_side} values at once"
     return ""
 

@@ -25,6 +25,7 @@ import msgspec
 from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Malformed, Operation
 
 Place = tuple[int, Any]
@@ -260,7 +261,7 @@ def _explain_doubt(
     delivered = len(shown & acknowledged.keys())
     if shown and any(a.compacted for a in answers) and delivered < len(acknowledged) * DELIVERED_SHARE_MIN:
         undecided = (
-            f"watches delivered only {delivered} of {len(acknowledged)} acknowledged writes, because the database "
+            f"watches delivered only {delivered} of {plural.count(len(acknowledged), 'acknowledged write')}, because the database "
             "had compacted the others: let it compact less often"
         )
     if shown and unseen:

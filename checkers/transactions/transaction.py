@@ -9,6 +9,7 @@ from typing import Any, Literal, cast
 import msgspec
 
 from sunder.checkers.isolation_levels import Guarantee
+from sunder.history import plural
 from sunder.history.history import History, Malformed, Operation
 
 F = "txn"
@@ -79,7 +80,7 @@ class Transaction(msgspec.Struct, frozen=True, gc=False):
         """Describes the steps on these keys, and counts all other steps. Shows only the end of a long list."""
         steps = [step for step in self.steps if step.key in keys]
         others = len(self.steps) - len(steps)
-        more = [f"{others} other {'step' if others == 1 else 'steps'}"] if others else []
+        more = [plural.count(others, "other step")] if others else []
         return ", ".join([*(step.brief for step in steps), *more])
 
 

@@ -9,6 +9,7 @@ from sunder.checkers.observations import find_primaries
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, readable, value_text
 from sunder.checkers.witness.subhistory import Source
+from sunder.history import plural
 from sunder.history.errors import UNANSWERED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import HOLD, NEMESIS, PROBE
@@ -145,7 +146,9 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa
             return "ok, item was there" if op.meta["observed"] else "ok, item was not there"
         case "logs":
             count = sum(len(matches) for matches in answer.values())
-            return f"{count} suspicious lines in the logs of {len(answer)} nodes"
+            return (
+                f"{plural.count(count, 'suspicious line')} in the logs of {plural.count(len(answer), 'node')}"
+            )
         case "silence" if op.process == PROBE:
             return f"{answer['node']} did not answer for {answer['seconds']:g} s ({answer['error']})"
         case "processes":
@@ -155,7 +158,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa
         case "exchanged":
             return f"{answer}"
         case "agreement":
-            return f"{answer['differing']} of {answer['keys']} keys differ"
+            return f"{answer['differing']} of {plural.count(answer['keys'], 'key differs', 'keys differ')}"
         case "convergence" if answer.get("is_quiet") is False:
             return f"{answer['lower_ns'] / 1e9:.1f} s after the heal, {answer['what']}"
         case "convergence":

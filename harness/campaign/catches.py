@@ -11,7 +11,7 @@ from sunder.harness.campaign.records import AnyRecord, Outcome, Sabotaged, SelfT
 from sunder.harness.config.configuration import uses_file_system
 from sunder.harness.config.registry import find_world
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGES
 
 BLIND = "the test is blind to syncs that return early"

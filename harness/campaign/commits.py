@@ -32,7 +32,7 @@ from sunder.harness.reproduce.attempts import RED, Attempt, Repeater
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
 from sunder.harness.reproduce.executor import Executor
 from sunder.harness.reproduce.series import Series, align, is_rarer, make_key
-from sunder.harness.results import wording
+from sunder.history import plural
 
 PASSES_MIN = 2
 """The smallest number of attempts after which the search takes a commit for good."""
@@ -276,7 +276,7 @@ def look_for_reasons(
                     break
     for each in reasons:
         on_base = "lacks it" if each.failure in missing else "has it"
-        said = f"commit {base[:8]} {on_base}, after {wording.count(ended, 'job')}"
+        said = f"commit {base[:8]} {on_base}, after {plural.count(ended, 'job')}"
         trace = Trace(
             job=each.example.job.run, failure=each.failure, on_base=on_base if ended else None, builds=(said,)
         )

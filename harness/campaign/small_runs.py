@@ -42,8 +42,8 @@ from sunder.harness.reproduce.executor import Build, Task
 from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.series import Series, make_key
 from sunder.harness.results.run_folder import read_run
-from sunder.harness.results.wording import count
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
+from sunder.history.plural import count
 from sunder.nemeses.fault import tag_of
 
 TEST = "test_bug.py"

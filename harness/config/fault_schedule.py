@@ -17,6 +17,7 @@ from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.planning import Budget
 from sunder.harness.core.spec.test import Test
+from sunder.history import plural
 from sunder.machine.draws import Draws
 from sunder.nemeses import partition
 from sunder.nemeses.base import Link
@@ -246,7 +247,7 @@ class _Targets:
                 return self._some(count // 2 + 1)
             case (str(symbol),) if found := re.fullmatch(r"random (\d+)", symbol):
                 if not 1 <= int(found[1]) <= count:
-                    raise self.entry.wrong(f"{symbol!r} is not possible with {count} nodes")
+                    raise self.entry.wrong(f"{symbol!r} is not possible with {plural.count(count, 'node')}")
                 return self._some(int(found[1]))
             case _:
                 self.check(value)

@@ -8,6 +8,7 @@ from typing import Any
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.properties import MARK
+from sunder.history import plural
 from sunder.history.generator import Ask, Context
 from sunder.workloads.canaries import canary_with
 from sunder.workloads.pass_through import PassThrough, each
@@ -36,7 +37,7 @@ def workload(name: str, client: type[Client]) -> PassThrough:
         arguments = len(inspect.signature(method).parameters) - 1
         if arguments not in (1, 2):
             raise UsageError(
-                f"`{f}` takes {arguments} arguments: for the model {name}, it must take a key, and perhaps a value"
+                f"`{f}` takes {plural.count(arguments, 'argument')}: for the model {name}, it must take a key, and perhaps a value"
             )
         values[f] = Any if arguments == 2 else None
     if None not in values.values():

@@ -24,7 +24,7 @@ from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.sources import head_of, history_file
-from sunder.history import journal
+from sunder.history import journal, plural
 from sunder.history.formats import catalog, edn
 from sunder.history.formats.catalog import GUESS, FormatOptions
 from sunder.history.formats.data_types import DATA_TYPES
@@ -331,7 +331,7 @@ def _check_windows(
 
     def note(events: int) -> None:
         nonlocal counted
-        show(f"judging {file}: {events:,} events")
+        show(f"judging {file}: {plural.count(events, 'event')}")
         allowed.extend((events - counted) * EVENT_SECONDS)
         counted = events
 

@@ -9,6 +9,7 @@ from sunder.checkers.health.gaps import describe_gaps
 from sunder.checkers.obligations import Decision, Status
 from sunder.checkers.verdict import Valid
 from sunder.checkers.witness.explanation import witness_lines
+from sunder.history import plural
 from sunder.history.history import History, Malformed
 from sunder.history.op import SETTLE
 from sunder.nemeses.schedule import read_value_limit
@@ -76,7 +77,7 @@ def list_scope(decision: Decision, history: History) -> Iterator[Fact]:
         with suppress(Malformed):
             yield (
                 "tested",
-                f"{met} of {len(decision.obligations)} obligations met{_count_faults(history)}{_name_value_limit(history)}",
+                f"{met} of {plural.count(len(decision.obligations), 'obligation')} met{_count_faults(history)}{_name_value_limit(history)}",
             )
     said = " ".join(each.text for each in decision.obligations)
     seen = [v for v in checks if v.anomalies and not v.judged and v.anomalies[0].message not in said]
@@ -99,5 +100,7 @@ def _count_faults(history: History) -> str:
     asked = [op for op in steps if op.parent is None and not op.invoke.meta.get("heal")]
     planned = len(asked) + len(faults_not_injected(history))
     rounds = sum(op.f == SETTLE for op in history.nemesis)
-    injected = f"; {sum(op.type == 'ok' for op in asked)} of {planned} planned faults injected"
+    injected = (
+        f"; {sum(op.type == 'ok' for op in asked)} of {plural.count(planned, 'planned fault')} injected"
+    )
     return f"{injected}{f' in {rounds:,} settled rounds' if rounds > 1 else ''}" if planned else ""

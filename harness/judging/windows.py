@@ -37,6 +37,7 @@ from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, mark_met, rea
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.health_sample import HealthSample
 from sunder.harness.judging.verdicts import Judged
+from sunder.history import plural
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History, Operation, match_events, pair_events
 from sunder.history.op import AUDITED, NEMESIS, PROBE, Header, Op, Process, is_auditor
@@ -407,10 +408,10 @@ class WindowJudge:
             return _join(first, [each for _, each in invalid[1:]], evidence)
         if found:
             _, worst = min(found, key=lambda pair: pair[1].valid is Valid.UNKNOWN)
-            others = f" (and {len(found) - 1:,} more windows)" if found[1:] else ""
+            others = f" (and {plural.count(len(found) - 1, 'more window')})" if found[1:] else ""
             return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
         example = self._examples.get(checker) or run_checker(checker, History(self._header, ()))
-        summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
+        summary = f"no anomaly in {plural.count(windows, 'window')}, and in {plural.count(self._reads_again, 'later read')} of their keys"
         is_partial = CHECKERS[checker].spans_keys and windows > 1
         across = f"{checker} across the borders of windows" if is_partial else ""
         not_judged = "; ".join(filter(None, [example.not_judged, across]))

@@ -6,6 +6,8 @@ from math import ceil, comb, log
 
 import msgspec
 
+from sunder.history import plural
+
 CHECKPOINTS = (5, 10, 20, 40, 80, 160)
 """The numbers of attempts after which two rates are compared. Each comparison is another chance to be misled, so they share
 the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
@@ -93,7 +95,7 @@ class Rate(msgspec.Struct, frozen=True):
         """
         low, high = self.interval
         void = f", {self.void} without a verdict" if self.void else ""
-        return f"{self.matched} of {self.times} attempts{void} (rate {low:.0%} to {high:.0%})"
+        return f"{self.matched} of {plural.count(self.times, 'attempt')}{void} (rate {low:.0%} to {high:.0%})"
 
 
 def _chance_of_so_few(hits: int, times: int, other_hits: int, other_times: int) -> float:

@@ -32,7 +32,7 @@ TEST = '''\
 """{message}
 
 Found {world} by {title}, seed {seed}{planted}.
-Minimised by `sunder shrink` to {left} of {total} operations and faults in {attempts} executions.
+Minimised by `sunder shrink` {shrunk}.
 {rate}{patch}"""
 
 from sunder.harness.reproduce.regression import replay_in_test
@@ -122,9 +122,7 @@ def write_test(
         title=in_docstring(source.settings.title),
         seed=source.settings.seed,
         planted=in_docstring(planted),
-        left=len(shrunk.schedule.events),
-        total=len(source.schedule.events),
-        attempts=shrunk.attempts,
+        shrunk=shrunk.summarize(len(source.schedule.events)),
         schedule=pformat(content, width=110, sort_dicts=False),
         slug=next_steps.test_name(source.settings),
         arguments="".join(f", {name}={value!r}" for name, value in arguments.items()),

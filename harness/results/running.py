@@ -17,6 +17,7 @@ from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
+from sunder.history import plural
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
 
@@ -87,7 +88,7 @@ def save_interrupted(recording: Recording, stop: KeyboardInterrupt | None = None
         screen.note(f"the history so far could not be judged; it is in {folder}")
         return None
     if decision.verdict is not Valid.INVALID:
-        message = f"Interrupted after {len(history)} events; no anomaly so far"
+        message = f"Interrupted after {plural.count(len(history), 'event')}; no anomaly so far"
         decision = replace(decision, verdict=Valid.UNKNOWN, message=message)
     result = build_result(decision, history, path=str(folder))
     recording.environment["interrupted"] = True

@@ -12,7 +12,7 @@ import msgspec
 from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.health.digests import Catchup
 from sunder.checkers.verdict import Verdict
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 Tally = Mapping[str, int]
 """Numbers by name. The tallies of several runs can be added."""

@@ -69,18 +69,6 @@ def duration(ns: float) -> str:
     return f"{amount:.0f} {unit}" if abs(amount) >= 20 else f"{amount:.3g} {unit}"
 
 
-def count(number: int, one: str, many: str | None = None) -> str:
-    """Formats a number with its noun in the singular or plural.
-
-    >>> count(1, "fault"), count(12_000, "fault"), count(0, "inquiry", "inquiries")
-    ('1 fault', '12,000 faults', '0 inquiries')
-    >>> count(2, "power-loss"), count(2, "watch"), count(2, "cas")
-    ('2 power-losses', '2 watches', '2 cas')
-    """
-    ending = "es" if one.endswith(("ss", "ch")) else "" if one.endswith("s") else "s"
-    return f"{number:,} {one if number == 1 else many or one + ending}"
-
-
 def join_items(items: Sequence[str], most: int) -> str:
     """Joins the first `most` items, and says how many more there are.
 

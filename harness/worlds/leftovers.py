@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from sunder.harness.common import processes, scratch, screen
+from sunder.history import plural
 
 
 def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
@@ -26,7 +27,7 @@ def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
         problems.append(f"could not look for containers and networks: {problem}")
     if reaped.living:
         screen.note(
-            f"skipped {reaped.living} run{'' if reaped.living == 1 else 's'} that still use the engine"
+            f"skipped {plural.count(reaped.living, 'run that still uses', 'runs that still use')} the engine"
         )
     if reaped.left:
         left = ", ".join(reaped.left)

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Any, cast
 
+from sunder.history import plural
 from sunder.history.formats.edn import Tagged
 from sunder.history.formats.events import Events, Scalar, scalar, scalar_text
 from sunder.history.formats.notations import field
@@ -98,7 +99,7 @@ def compare_steps(asked: list[Any], done: list[Any]) -> str:
     if not asked:  # some tools record the steps only in the completion
         return ""
     if len(done) != len(asked):
-        return f"it has {len(done)} {'of' if len(done) < len(asked) else 'instead of'} {len(asked)} steps"
+        return f"it has {len(done)} {'of' if len(done) < len(asked) else 'instead of'} {plural.count(len(asked), 'step')}"
     for step, other in zip(asked, done, strict=True):
         if step[:2] != other[:2] or (step[0] != "r" and step[2] not in (None, other[2])):
             return f"it has {_show_step(other)} instead of {_show_step(step)}"

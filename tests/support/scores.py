@@ -21,7 +21,7 @@ from sunder.harness.common.processes import count_cores
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.apply import PlantedBug, top
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.results import wording
+from sunder.history import plural
 
 SEEDS_MAX = 50
 
@@ -71,7 +71,7 @@ def table(scores: Sequence[Score]) -> str:
         [
             (
                 f"`{s.bug}`",
-                wording.count(s.runs, "run") if s.seen_by else f"not in {s.runs}",
+                plural.count(s.runs, "run") if s.seen_by else f"not in {s.runs}",
                 ", ".join(s.seen_by),
             )
             for s in scores

@@ -20,6 +20,7 @@ from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Summary, count_verdicts
+from sunder.history import plural
 
 FILE = "junit.xml"
 
@@ -68,7 +69,9 @@ def _entry(entry: Entry, s: Summary, *, is_red: bool) -> Case:
 
 def _configuration(label: str, jobs: Sequence[Outcome]) -> Case:
     others = ", ".join(f"{n:,} {each}" for each, n in count_verdicts(jobs).items() if each is not Valid.VALID)
-    verdict, shown = (Valid.UNKNOWN, f"{others}, of {len(jobs):,} jobs") if others else (Valid.VALID, "")
+    verdict, shown = (
+        (Valid.UNKNOWN, f"{others}, of {plural.count(len(jobs), 'job')}") if others else (Valid.VALID, "")
+    )
     return Case(jobs[0].settings.system, label, verdict, shown, seconds=sum(each.seconds for each in jobs))
 
 

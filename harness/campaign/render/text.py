@@ -19,8 +19,9 @@ from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import run_folder
 from sunder.harness.results.environment import commit_of
 from sunder.harness.results.next_steps import next_commands
-from sunder.harness.results.wording import count, cut, join_items
+from sunder.harness.results.wording import cut, join_items
 from sunder.history.limits import printable
+from sunder.history.plural import count
 
 TITLE_MAX, LINE_MAX = 60, 300
 TEXT_MAX = 1_900

@@ -46,7 +46,7 @@ from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.results.environment import revision
 from sunder.harness.results.report import lists
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 LISTED_MAX = 10
 
@@ -305,8 +305,8 @@ def list_jobs(plan: config.Plan) -> int:
         share = plan.shares.get((each.world, each.workload))
         amount = f"{100 * share:.0f} % of the time" if share else count(seeds[label], "seed")
         screen.out(f"{config.label(each)}  {amount}")
-    total = "" if plan.shares else f", {seeds.total()} jobs"
-    screen.note(f"{len(plan.configurations)} configurations{total}; nothing was run")
+    total = "" if plan.shares else f", {count(seeds.total(), 'job')}"
+    screen.note(f"{count(len(plan.configurations), 'configuration')}{total}; nothing was run")
     return exits.VALID
 
 

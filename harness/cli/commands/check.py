@@ -28,6 +28,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.judging.sources import histories_within
 from sunder.harness.results import output
+from sunder.history import plural
 from sunder.history.limits import short
 
 PROGRESS_BYTES = 20_000_000
@@ -105,10 +106,12 @@ def _each_history(paths: tuple[Path, ...]) -> Iterator[tuple[Path, bool]]:
         yield from ((each, False) for each in inside.histories)
         yield from ((each, True) for each in inside.empty_runs)
         if inside.others:
-            screen.note(f"{path}: skipped {inside.others} files that contain no history")
+            screen.note(
+                f"{path}: skipped {plural.count(inside.others, 'file that contains', 'files that contain')} no history"
+            )
         if inside.links:
             screen.note(
-                f"{path}: skipped {inside.links} symbolic links; to judge the file behind one, name it"
+                f"{path}: skipped {plural.count(inside.links, 'symbolic link')}; to judge the file behind one, name it"
             )
 
 

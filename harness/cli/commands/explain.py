@@ -44,8 +44,9 @@ from sunder.harness.results.report.why.explanation import Evidence, Explanation
 from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.run_folder import SavedRun
-from sunder.harness.results.wording import clock, count
+from sunder.harness.results.wording import clock
 from sunder.history.history import History
+from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 OTHERS_MAX = 2

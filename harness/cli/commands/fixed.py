@@ -42,6 +42,7 @@ from sunder.harness.reproduce.executor import Build, Executor
 from sunder.harness.reproduce.old_failures import Other, Others
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
+from sunder.history import plural
 from sunder.history.limits import printable
 
 ANSWERS = {
@@ -237,9 +238,10 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
         void = sum(each.outcome != "passed" for each in varied)
-        screen.prose(
-            f"around   failed in 0 of {len(varied)} variations{f', {void} without a verdict' if void else ''}"
+        around = (
+            f"failed in 0 of {plural.count(len(varied), 'variation')}" if varied else "no variation was run"
         )
+        screen.prose(f"around   {around}{f', {void} without a verdict' if void else ''}")
     for other in others:
         _print_other(other)
     if answer.word == "fixed" and any(each.after and not each.is_ignored for each in others):

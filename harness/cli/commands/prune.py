@@ -10,9 +10,10 @@ from sunder.harness.campaign import old_runs
 from sunder.harness.cli.options import FILE, count_option, option
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.results import run_folder, wording
+from sunder.harness.results import run_folder
 from sunder.harness.results.recording import discard_folder
 from sunder.harness.worlds import leftovers
+from sunder.history import plural
 
 
 @click.command()
@@ -46,7 +47,7 @@ def prune(runs: Path, keep: int, removes: bool) -> int:
         folders += 1
         total += size
         screen.out(f"{'deleted' if removes else 'would delete'} {folder}  {file_size(size)}")
-    text = f"{wording.count(folders, 'run folder')}, {file_size(total)}"
+    text = f"{plural.count(folders, 'run folder')}, {file_size(total)}"
     if not folders:
         screen.out(f"nothing to delete: no configuration has more than {keep} old runs that passed")
     else:

@@ -33,6 +33,7 @@ from sunder.harness.reproduce.changes import note_sabotage
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import output
 from sunder.harness.results.next_steps import next_commands
+from sunder.history import plural
 from sunder.nemeses.schedule import encode_schedule
 
 
@@ -149,7 +150,10 @@ def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
             screen.prose(f"{job.configuration}: {screen.headline(verdict, outcome.message)}")
             if verdict is not Valid.VALID and outcome.run:
                 screen.note(dict(next_commands(job.folder, job.settings))["replay"])
-    screen.prose(f"{codes.count(exits.INVALID)} of {len(codes)} branches are invalid")
+    invalid = codes.count(exits.INVALID)
+    screen.prose(
+        f"{invalid} of {plural.count(len(codes), 'branch')} {'is' if invalid == 1 else 'are'} invalid"
+    )
     return exits.worst(codes)
 
 

@@ -43,7 +43,8 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.results import next_steps, output
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Interrupted, run_in_folder
-from sunder.harness.results.wording import count, join_items
+from sunder.harness.results.wording import join_items
+from sunder.history.plural import count
 from sunder.nemeses.schedule import TimedFault
 
 FAULTS_MAX = 4

@@ -25,7 +25,7 @@ from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import find_workload, large_values
 from sunder.workloads.connection import METHODS
@@ -98,7 +98,7 @@ def conclude(
     if last is None:
         if shrunk.interrupted:
             screen.note(
-                f"interrupted after {shrunk.attempts} attempts, before a smaller schedule was confirmed"
+                f"interrupted after {count(shrunk.attempts, 'attempt')}, before a smaller schedule was confirmed"
             )
             return exits.INTERRUPTED
         screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}  {world.where}: {shrunk.why}")
@@ -109,17 +109,10 @@ def conclude(
     if len(left) == total and not shrunk.minimal and not (emit or shrunk.interrupted):
         screen.prose(
             f"{screen.paint('NOT SHRUNK', 'yellow')}  only the whole run has failed again, "
-            f"in {shrunk.attempts} executions: use a longer --budget"
+            f"in {count(shrunk.attempts, 'attempt')}: use a longer --budget"
         )
         return exits.UNKNOWN
-    end = (
-        "each of them is needed"
-        if shrunk.minimal
-        else "the search stopped early, so some of them may be unnecessary: shrink the new run to go on"
-    )
-    screen.prose(
-        f"{screen.paint('SHRUNK', 'green')}  from {total} to {len(left)} operations and faults in {shrunk.attempts} executions; {end}"
-    )
+    screen.prose(f"{screen.paint('SHRUNK', 'green')}  {shrunk.summarize(total)}{_describe_rest(shrunk)}")
     _print_schedule(source, settings, shrunk)
     saved = shrinking.save(source, settings, shrunk)
     if shrunk.is_rare:
@@ -144,6 +137,17 @@ def conclude(
     lines = {"report": str(saved.folder / run_files.REPORT), "next": step}
     console.print_result(replace(last, path=str(saved.folder)), lines, verbose=verbose)
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
+
+
+def _describe_rest(shrunk: Shrunk) -> str:
+    """Says whether the remaining events are all needed."""
+    left = len(shrunk.schedule.events)
+    if not left:
+        return "; the failure shows without any operation or fault of the schedule"
+    if shrunk.minimal:
+        return "; it is needed" if left == 1 else "; each of them is needed"
+    some = "it" if left == 1 else "some of them"
+    return f"; the search stopped early, so {some} may be unnecessary: shrink the new run to go on"
 
 
 def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) -> None:

@@ -22,7 +22,7 @@ from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.world import World
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 CRASHES = {"kill", "stop", "power", "failpoint", "all"}
 

@@ -2,6 +2,8 @@
 
 import msgspec
 
+from sunder.history import plural
+
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a run for the progress line. `faults` has the names of the faults that have not been healed."""
@@ -28,4 +30,4 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         """
         share = min(1, self.seconds / self.total_seconds) if self.total_seconds else 1
         place = f"round {self.round}, {share:.0%}" if self.phase == "safety" else self.phase
-        return f"{place}, {self.ok + self.fail + self.info:,} ops"
+        return f"{place}, {plural.count(self.ok + self.fail + self.info, 'op')}"

@@ -10,6 +10,7 @@ import msgspec
 
 from sunder.harness.common.options import Help
 from sunder.harness.core.spec.test import Test
+from sunder.history import plural
 from sunder.nemeses.fault import DESTRUCTIVE
 
 Mode = Literal["siblings", "lww"]
@@ -69,7 +70,7 @@ class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
             yield f"n={self.n} replicas need at least {self.n} nodes, there are {test.world.nodes}: lower n or raise nodes"
         for name in ("r", "w", "pr", "pw"):
             if (count := getattr(self, name)) > self.n:
-                yield f"{name}={count} answers cannot come from n={self.n} replicas: choose at most {self.n}"
+                yield f"{name}={count} answers cannot come from n={plural.count(self.n, 'replica')}: choose at most {self.n}"
         if self.mixed_hashes and "membership" in test.families:
             yield "with mixed-hashes, some nodes cannot transfer keys to each other: leave out membership, or mixed-hashes"
         if self.upgrade_to and not (Path(self.upgrade_to) / "store" / "__init__.py").is_file():

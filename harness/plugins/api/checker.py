@@ -57,6 +57,7 @@ from sunder.harness.plugins.api.cases import (
 from sunder.harness.plugins.api.effects import Effects
 from sunder.harness.plugins.api.serial import Comparison, Failure, Seen, Specification
 from sunder.harness.plugins.api.variation import MISSING, RELATIVE, Leaf, Raised, list_scalars, name_field
+from sunder.history import plural
 from sunder.history.errors import classify_text
 from sunder.history.history import History, Operation
 from sunder.history.op import Header, Process
@@ -181,17 +182,18 @@ class Api(Checker):
             "differences": {kind: count for kind, (count, _) in kinds.items()},
         }
         if compared := sum(_is_compared(each.seen.case, known) for each in tested):
-            found = f"{len(kinds)} kind{'s' if len(kinds) > 1 else ''} of" if kinds else "no"
-            evidence["summary"] = f"{found} difference in {compared:,} case{'s' if compared > 1 else ''}"
+            found = f"{plural.count(len(kinds), 'kind')} of" if kinds else "no"
+            evidence["summary"] = f"{found} difference in {plural.count(compared, 'case')}"
         lost, unread = _list_lost_cases(history), sum(_is_unread(each.seen) for each in tested)
         exempt = [each for each in declared.accepted or () if each.endswith(accepted.EXEMPTIONS)]
         not_judged = [
             lost
-            and f"{len(lost):,} of {len(lost) + len(tested):,} cases, because calls got no answer, such as {_read_error(lost[0])}",
+            and f"{len(lost):,} of {plural.count(len(lost) + len(tested), 'case')}, "
+            f"because calls got no answer, such as {_read_error(lost[0])}",
             loose and f"{_name_some(loose)}, because equal runs differ there",
             exempt and f"what the client accepts: {_name_some(exempt)}",
             unread
-            and f"the last reads of {unread:,} cases, because what they took from earlier answers has expired",
+            and f"the last reads of {plural.count(unread, 'case')}, because what they took from earlier answers has expired",
             unpaired and f"{_name_some(unpaired)}, because no burst of them was judged",
             "calls through different nodes, because only one node is guaranteed" if declared.one_node else "",
         ]
@@ -438,7 +440,7 @@ def _examine(
         "rules": (
             [*known.variation.proposals.values()],
             "This is a bug, unless the database makes the value up",
-            f"each of {len(known.variation.rules)} fields that vary has an accepted rule",
+            f"every field that varies has an accepted rule ({plural.count(len(known.variation.rules), 'field')})",
         ),
         "exceptions": (
             errors,
@@ -448,7 +450,7 @@ def _examine(
         "writes": (
             effects.list_idle_writes(),
             "The database may ignore it, or the client lacks a read that shows it",
-            f"each of {len(effects.writes)} writes changed a read",
+            f"every write changed a read ({plural.count(len(effects.writes), 'write')})",
         ),
         "conditions": (
             effects.list_untested_conditions(),
@@ -511,13 +513,15 @@ def _prove_orders(known: Specification, explained: int, undecided: int, scope: S
     if undecided:
         return mark_unmet(
             "api",
-            f"the serial runs of {undecided:,} of {explained + undecided:,} cases got no answers, or did not end in time"
+            f"the serial runs of {undecided:,} of {plural.count(explained + undecided, 'case')} got no answers, or did not end in time"
             + (", or fit only without a proposed rule" if known.variation.proposals else ""),
         )
     if not explained:
         return mark_unmet("api", "no case got its answers, so nothing was tested")
     return mark_met(
-        "api", f"a serial order explains each of {explained:,} cases", scope.counting(explained, "cases")
+        "api",
+        f"a serial order explains every case ({plural.count(explained, 'case')})",
+        scope.counting(explained, "cases"),
     )
 
 
@@ -580,7 +584,9 @@ def _prove_coverage(
             return mark_unmet("pairs", f"{method} never returned an answer: {why}")
     if not any(each.seen.case.burst for each in tested):
         return mark_met(
-            "pairs", f"all {len(declared.methods)} operations answered; no case had a burst", scope
+            "pairs",
+            f"every operation answered ({plural.count(len(declared.methods), 'operation')}); no case had a burst",
+            scope,
         )
     bursts = (
         [seen.case.calls[i].method for i in seen.case.in_burst if seen.answers.get(i, Answer()).is_sent]
@@ -595,17 +601,17 @@ def _prove_coverage(
         )
         return mark_untested(
             "pairs",
-            f"{len(missing)} of {len(wanted)} pairs of operations never ran at once, "
+            f"{len(missing)} of {plural.count(len(wanted), 'pair')} of operations never ran at once, "
             f"such as {' beside '.join(missing[0])}{why}: make the run longer",
         )
     if 2 * (answered_pairs := sum(judged[pair] > 0 for pair in wanted)) < len(wanted):
-        share = f"{answered_pairs} of {len(wanted)} pairs"
+        share = f"{answered_pairs} of {plural.count(len(wanted), 'pair')}"
         return mark_unmet(
             "pairs", f"only {share} of operations both answered in a burst, so too little was tested"
         )
     return mark_met(
         "pairs",
-        f"all {len(wanted)} pairs of operations ran at once, and in {answered_pairs} both answered",
+        f"every pair of operations ran at once ({plural.count(len(wanted), 'pair')}), and in {answered_pairs} both answered",
         scope.counting(len(wanted), "pairs"),
     )
 

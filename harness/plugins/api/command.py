@@ -26,6 +26,7 @@ from sunder.harness.plugins.api import reference as differences
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Interrupted, run_in_folder
+from sunder.history import plural
 from sunder.nemeses.schedule import Schedule
 
 SETTINGS = ("system", "options", "world", "nodes", "hosts", "seed", "runs")
@@ -86,7 +87,7 @@ def diff(
     tested = replace(tested, waive=differences.read_accepted(accept) or None if accept else None)
     other = replace(other, waive=OF_COMPARISON)
     try:
-        screen.note(f"the reference, {system}, answers {cases} cases")
+        screen.note(f"the reference, {system}, answers {plural.count(cases, 'case')}")
         recording, result = _execute(other, differences.plan_reference(other, tested, cases))
         if result.verdict is not Valid.VALID:
             running.print_result(recording, result)

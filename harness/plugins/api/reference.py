@@ -15,6 +15,7 @@ from sunder.harness.plugins.api.cases import CASE, Answer, Case, SerialRun
 from sunder.harness.plugins.api.checker import read_cases
 from sunder.harness.plugins.api.differences import OBLIGATION
 from sunder.harness.plugins.api.drawing import draw_serial_case
+from sunder.history import plural
 from sunder.machine.draws import Draws
 from sunder.nemeses.schedule import Schedule, TimedOp
 
@@ -78,4 +79,4 @@ def format_kinds(result: Result) -> str:
     kinds = dict[str, int]()
     for verdict in result.checks:
         kinds |= verdict.evidence.get("differences", {}) if verdict.checker == "api" else {}
-    return format_reasons((kind, f"seen in {n} cases") for kind, n in kinds.items())
+    return format_reasons((kind, f"seen in {plural.count(n, 'case')}") for kind, n in kinds.items())

@@ -7,6 +7,7 @@ import msgspec
 from sunder.checkers.verdict import Verdict
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, table
+from sunder.history import plural
 
 METHODS_MAX = 80
 
@@ -57,7 +58,11 @@ def describe_api(verdict: Verdict) -> Markup:
             heading("Calls without an effect", "they were refused or left out"),
             table(rows),
         ]
-    lead = f"{found.cases:,} cases were compared with {found.serial_runs:,} serial runs of the same calls."
+    cases, runs = (
+        plural.count(found.cases, "case was", "cases were"),
+        plural.count(found.serial_runs, "serial run"),
+    )
+    lead = f"{cases} compared with {runs} of the same calls."
     return join(el("p", lead, class_="lead"), *parts)
 
 

@@ -17,6 +17,7 @@ from sunder.harness.plugins.api.accepted import list_sources, read_statements
 from sunder.harness.plugins.api.cases import CASE, REREAD, ApiGuarantee, Case, list_smaller_cases
 from sunder.harness.plugins.api.drawing import Signature, draw_burst_case, draw_serial_case
 from sunder.harness.plugins.api.signatures import find_signatures
+from sunder.history import plural
 from sunder.history.generator import Ask, Context, Generator, draws, fn, stagger
 from sunder.history.op import BACKUP
 from sunder.workloads.marks import is_operation
@@ -111,7 +112,7 @@ class Api(PassThrough, frozen=True, kw_only=True):
                     errors |= {} if call.seeks else {call.method: str(answer.value)}
         for method in sorted(errors.keys() - answered):
             raise ValueError(f"{method} never returned an answer: {errors[method]}")
-        return f"{len(signatures)} operations"
+        return plural.count(len(signatures), "operation")
 
     def connect(self, cluster: RunningCluster, node: str, process: str) -> Caller:
         from sunder.harness.core.spec.guarantees import Checks

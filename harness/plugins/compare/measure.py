@@ -12,6 +12,7 @@ import msgspec
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.checkers.health.steps import find_injection
+from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 from sunder.workloads.set import KEY
 
@@ -155,7 +156,7 @@ def too_busy(history: History) -> str:
     answered = sum(map(_is_answered, before))
     if 4 * answered >= len(before):
         return ""
-    return f"only {answered} of {len(before)} requests got an answer before the first fault: this machine is too busy"
+    return f"only {answered} of {plural.count(len(before), 'request')} got an answer before the first fault: this machine is too busy"
 
 
 def partition(history: History) -> Partition:

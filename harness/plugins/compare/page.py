@@ -16,7 +16,7 @@ from sunder.harness.plugins.compare.picture import NARROW, picture
 from sunder.harness.plugins.compare.plan import Design
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, document, titled_section
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 T = TypeVar("T")
 
@@ -179,9 +179,11 @@ def _conflicts(design: Design, p: Partition) -> Iterable[Fact]:
     fault = "Split" if design.replicated else "Clients cut off"
     yield _number(fault, "lost", "write", p.lost_writes)
     if p.merges:
-        yield Fact("Clients must merge versions", f"{p.merges:,} times")
+        yield Fact("Clients must merge versions", count(p.merges, "time"))
     if p.retries:
-        yield Fact("Clients must repeat updates", f"{p.retries:,} times, because another client was faster")
+        yield Fact(
+            "Clients must repeat updates", f"{count(p.retries, 'time')}, because another client was faster"
+        )
 
 
 def _list_clock_facts(clock: WrongClock) -> Iterable[Fact]:

@@ -43,8 +43,8 @@ from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder, shrunk_runs
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.report.why.needs import Needs
-from sunder.harness.results.wording import count
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
+from sunder.history.plural import count
 from sunder.nemeses.schedule import Schedule
 
 PINNING_SHARE, PINNING_ATTEMPTS_MIN = 0.2, 5
@@ -90,6 +90,18 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     """What happened instead of the failure, if it did not appear again."""
     is_rare: bool = False
     """Whether new seeds miss the failure, and pinning has not made it frequent."""
+
+    def summarize(self, total: int) -> str:
+        """Says how far a schedule with `total` events has shrunk.
+
+        >>> Shrunk(schedule=Schedule(), attempts=1).summarize(4419)
+        'from 4,419 operations and faults to none in 1 attempt'
+        """
+        left, attempts = len(self.schedule.events), count(self.attempts, "attempt")
+        if left > 1:
+            return f"from {total:,} to {left:,} operations and faults in {attempts}"
+        before = count(total, "operation or fault", "operations and faults")
+        return f"from {before} to {left or 'none'} in {attempts}"
 
 
 def shrink(

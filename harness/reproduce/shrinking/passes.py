@@ -34,6 +34,7 @@ from sunder.harness.reproduce.conditions import (
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
+from sunder.history import plural
 from sunder.nemeses.fault import FAULTS
 from sunder.nemeses.schedule import Schedule
 
@@ -157,7 +158,7 @@ def remove_operations(s: Shrinker) -> None:
         similar[bisect(times, o.time), o.f, o.order in refused].append(o.order)
     outer = {order for each in similar.values() for order in (each[0], each[-1])}
     weights = [UNLIKELY ** ((o.f in READS) + (o.order not in outer)) for o in ops]
-    remove_most(ops, lambda gone: s.remove(gone, f"{len(gone)} operations"), weights)
+    remove_most(ops, lambda gone: s.remove(gone, plural.count(len(gone), "operation")), weights)
 
 
 def remove_faults(s: Shrinker) -> None:

@@ -23,7 +23,7 @@ from sunder.harness.reproduce.shrinking import edits
 from sunder.harness.reproduce.shrinking.budget import Budget
 from sunder.harness.reproduce.shrinking.oracle import Failing, Oracle, Question
 from sunder.harness.reproduce.shrinking.witness import Witness
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 from sunder.nemeses.pacing import Event
 from sunder.nemeses.schedule import Schedule
 

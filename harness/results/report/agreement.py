@@ -7,7 +7,8 @@ from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
-from sunder.harness.results.wording import count, duration
+from sunder.harness.results.wording import duration
+from sunder.history.plural import count
 
 EXACT_SECONDS = 0.01
 """Bounds that are this close are shown as one time."""
@@ -79,7 +80,7 @@ def _draw_times(time: Agreement) -> Markup:
         )
 
     left = [each.siblings for each in rounds if each.siblings is not None]
-    siblings = f"; up to {max(left):,} keys had siblings afterwards" if any(left) else ""
+    siblings = f"; up to {count(max(left), 'key')} had siblings afterwards" if any(left) else ""
     legend = f"each {counted}: dark while replicas differed, light until they were seen to agree{siblings}"
     bars = [*map(make_bar, rounds)]
     return draw_bars(

@@ -19,7 +19,7 @@ from sunder.harness.results.report import agreement, costs
 from sunder.harness.results.report.run_data import RunData
 from sunder.harness.results.report.why import decisive
 from sunder.harness.results.wording import duration
-from sunder.history import capture
+from sunder.history import capture, plural
 from sunder.history.controls import list_controls
 from sunder.history.durations import duration_seconds
 from sunder.history.history import History, Malformed, Operation, TooLarge
@@ -133,7 +133,7 @@ def _describe_errors(verdicts: Sequence[Verdict]) -> str:
     for each in evidence["errors"]:
         errors[shorten(readable(each["error"]), ERROR_MAX, placeholder=" ...")] += each["count"]
     frequent = "; ".join(f"{error} ({count:,})" for error, count in errors.most_common(2))
-    return f"{sums.total():,} operations failed, {sums[OPEN]:,} of them unexplained; most often: {frequent}"
+    return f"{plural.count(sums.total(), 'operation')} failed, {sums[OPEN]:,} of them unexplained; most often: {frequent}"
 
 
 def _describe_load(history: History, verdicts: Sequence[Verdict]) -> str:
@@ -151,7 +151,7 @@ def _describe_load(history: History, verdicts: Sequence[Verdict]) -> str:
     if not (isinstance(sent, int) and planned and seconds and "heal" in history.phases):
         return ""
     if history.header.config.get("dense") and any(op.f == SETTLE for op in history.nemesis):
-        return f"{sent:,} operations sent, in bursts around the faults"
+        return f"{plural.count(sent, 'operation')} sent, in bursts around the faults"
     if settles := [op for op in history.nemesis if op.f == SETTLE and op.complete is not None]:
         # Rounds make a run longer. Its clients rest between them, unless it is a soak.
         rested_ns = sum(op.end_ns - op.invoke.time for op in settles if not _has_clients(history, op))

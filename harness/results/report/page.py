@@ -45,9 +45,10 @@ from sunder.harness.results.report.why.case import list_lines
 from sunder.harness.results.report.why.explanation import Evidence
 from sunder.harness.results.report.why.life import drawing
 from sunder.harness.results.report.why.life.following import follow_siblings
-from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
+from sunder.harness.results.wording import cut, duration, join_items, mapping, plain
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
+from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 STYLES = ("base.css", "page.css", "why.css", "life.css")

@@ -30,9 +30,10 @@ from sunder.harness.results.report.parts import (
     titled_section,
 )
 from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.wording import count, cut, duration, seconds
+from sunder.harness.results.wording import cut, duration, seconds
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
+from sunder.history.plural import count
 
 LOGS_NEAR = 100
 MEANWHILE_MAX = 40

@@ -14,7 +14,7 @@ import numpy as np
 
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.client_operations import ClientOperations, Ints
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 from sunder.history.ranges import merge_ranges
 
 OPERATIONS_MAX = 100_000

@@ -15,6 +15,7 @@ from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.worlds.nodes.agents.host import has_address
+from sunder.history import plural
 
 SSH_CONFIG = Path("~/.ssh/config")
 EXAMPLE = "hosts: [10.0.0.11, 10.0.0.12, 10.0.0.13]"
@@ -117,7 +118,7 @@ def assign(hosts: tuple[Host, ...], nodes: Iterable[str], path: str) -> dict[str
     names = tuple(nodes)
     if len(names) > len(hosts):
         raise UsageError(
-            f"{len(names)} nodes (with spares) need {len(names)} hosts, but {path} names {len(hosts)}: "
+            f"the test needs {plural.count(len(names), 'host')}, one for each node and spare, but {path} names {len(hosts)}: "
             f"add hosts, or use --nodes {len(hosts)}"
         )
     for host in hosts[: len(names)]:

@@ -23,6 +23,7 @@ from sunder.harness.common.dates import Date, to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.worlds.lockstep import doctor, roots, stalls
 from sunder.harness.worlds.lockstep.blueprint import RESOLVER
+from sunder.history import plural
 from sunder.lockstep import (
     BYTECODE,
     Command,
@@ -215,7 +216,7 @@ def _read_input() -> bytes | None:
                 "the standard input does not end: write it to a file first, or let the command make it"
             )
     screen.note(
-        f"input   The standard input is silent, but still open. The command gets the {len(content)} bytes so far. "
+        f"input   The standard input is silent, but still open. The command gets the {plural.count(len(content), 'byte')} so far. "
         "If it needs more, write them to a file first. If it needs none, add </dev/null."
     )
     return bytes(content)

@@ -24,9 +24,10 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, labelled, more, titled_section
-from sunder.harness.results.wording import count, join_items
+from sunder.harness.results.wording import join_items
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
+from sunder.history.plural import count
 from sunder.history.stream import find_windowed_header
 
 ENTRIES_SHOWN, LINES_SHOWN, WITNESS_LINES_SHOWN = 8, 5, 10

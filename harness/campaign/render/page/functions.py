@@ -8,7 +8,7 @@ from sunder.harness.campaign.triage import Summary
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import more
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 PACKAGES_SHOWN = 12
 OPEN_FUNCTIONS_MAX = 30

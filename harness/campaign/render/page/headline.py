@@ -17,7 +17,8 @@ from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, icon, labelled
-from sunder.harness.results.wording import count, join_items
+from sunder.harness.results.wording import join_items
+from sunder.history.plural import count
 
 RESUME = "run the same command with `--resume`"
 

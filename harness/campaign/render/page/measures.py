@@ -13,7 +13,7 @@ from sunder.harness.campaign.triage import Longest, Summary
 from sunder.harness.results import tally
 from sunder.harness.results.report.markup import Content, Markup, el
 from sunder.harness.results.report.parts import format_message, icon
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 LOST, SIBLINGS = "Lost writes", "Unresolved siblings"
 MEDIAN, LONGEST, DOWNTIME = "Median convergence", "Longest convergence", "Longest outage"

@@ -24,7 +24,7 @@ from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar, draw_bars
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import format_message, heading, labelled, more, table
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40
 """Longer lists are cut or folded."""
@@ -98,7 +98,7 @@ def _render_goals(kind: str, counts: Counter[str]) -> Iterator[Markup]:
     yield heading(coverage.KINDS[kind], "and how often each happened")
     yield _list_goals(reached)
     if never and kind == coverage.FAILPOINT:
-        said = f"{len(never):,} of {len(counts):,} known failpoints were not hit. Later jobs prefer them."
+        said = f"No job has hit {len(never):,} of {count(len(counts), 'known failpoint')}. Later jobs prefer these."
         yield el("p", said, class_="hint")
     elif never:
         yield join(el("p", "Never happened in this campaign:", class_="hint"), _list_goals(never))

@@ -22,7 +22,7 @@ from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import titled_section
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 RECENT, CAMPAIGNS_MAX = 30, 366
 """The charts show the recent campaigns. Wider ones, which are folded away, show at most CAMPAIGNS_MAX."""

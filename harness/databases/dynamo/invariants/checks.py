@@ -24,6 +24,7 @@ from sunder.harness.databases.dynamo.invariants.copies import (
 from sunder.harness.databases.dynamo.invariants.horizons import KEYS_MAX, Horizons
 from sunder.harness.worlds.simulator.reachability import Reachability
 from sunder.harness.worlds.simulator.runtime import Machine
+from sunder.history import plural
 from sunder.store import invariants, versions
 from sunder.store.node import Node
 from sunder.store.versions import EMPTY, Record, Version
@@ -227,7 +228,9 @@ class Invariants:
         self._needless += 1
         allowed = NEEDLESS_MAX + self._succeeded // SUCCESSES_PER_FAILURE
         if self._needless > allowed and not self._reported["needless-failures"]:
-            self._report_broken("needless-failures", name, None, (), f"{self._needless} requests")
+            self._report_broken(
+                "needless-failures", name, None, (), f"{plural.count(self._needless, 'request')}"
+            )
 
     def _has_held(self, nodes: Collection[str], key: bytes, since_ns: int) -> bool:
         """Whether one of the nodes has a write of the key, and was seen with it before this time.

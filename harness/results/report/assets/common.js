@@ -7,6 +7,9 @@ function node(tag, attributes = {}, ...children) {
   return element;
 }
 
+// A number with its noun in the singular or plural, like `count` in history/plural.py.
+const withNoun = (number, one, many = `${one}s`) => `${number.toLocaleString("en")} ${number === 1 ? one : many}`;
+
 // Reads the data of the page, which is compressed JSON.
 async function inflate(text) {
   const packed = Uint8Array.from(atob(text), (character) => character.charCodeAt(0));

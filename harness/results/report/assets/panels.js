@@ -249,7 +249,7 @@ function faultsPanel(run) {
 
   return {
     name: "faults",
-    summary: () => `${run.injected} faults, ${run.verified} verified; the table of faults has the details`,
+    summary: () => `${withNoun(run.injected, "fault")}, ${run.verified} verified; the table of faults has the details`,
     title: "Faults by node",
     legend: [
       ...(run.faults.some((b) => b.seen !== null) ? [["seen", "verified"]] : []),
@@ -323,7 +323,7 @@ function leaderPanel(run) {
   return {
     name: "leader",
     title: "Leader, as last seen",
-    summary: () => `${spans.length - 1} changes of the leader`,
+    summary: () => `${withNoun(spans.length - 1, "change")} of the leader`,
     height: () => 22,
     draw(pen) {
       pen.label("leader", 11, { color: pen.theme.ink });
@@ -376,7 +376,7 @@ function witnessPanel(run) {
 function operationsPanel(run) {
   const panel = {
     name: "operations",
-    summary: () => `${run.swimlanes.length} swimlanes, ${run.coarse ? `${run.count} operations` : countsOf(run)}`,
+    summary: () => `${withNoun(run.swimlanes.length, "swimlane")}, ${run.coarse ? withNoun(run.count, "operation") : countsOf(run)}`,
     title: run.coarse ? "Operations by client, around anomalies" : "Operations by client",
     single: true,
     legend: [["ok", "ok"], ["read", "ok (read)"], ["fail", "fail: did not happen"], ["info", "info: outcome unknown"]],
@@ -558,7 +558,7 @@ function operationsPanel(run) {
           if (panel.rowOf[run.swimlane[i]] === row && !run.depth[i] && !run.hidden[i] && run.end[i] >= from) counts[Math.min(INFO, run.type[i])]++;
         }
         const sum = counts[0] + counts[1] + counts[2];
-        return sum ? { text: `${sum} operations around ${seconds(at, to - from)} s\n${outcomes(...counts)}\nzoom in to see each` } : null;
+        return sum ? { text: `${withNoun(sum, "operation")} around ${seconds(at, to - from)} s\n${outcomes(...counts)}\nzoom in to see each` } : null;
       }
       let best = -1, distance = Infinity;
       for (let i = a; i < b; i++) {

@@ -20,6 +20,7 @@ from sunder.harness.results.report.charts.fault_spans import FAMILIES, FaultSpan
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import picture
 from sunder.harness.results.wording import cut, plain, seconds, until
+from sunder.history import plural
 from sunder.history.history import NEVER, Operation
 from sunder.history.op import NEMESIS, PROBE
 
@@ -98,7 +99,7 @@ def draw_witness(
             names.setdefault(pair, {})[edge.name] = None
     arrows = _Arrows()
     edges = [arrows.draw([*of], bars[a - 1], bars[b - 1]) for (a, b), of in names.items() if a != b]
-    title = f"{len(ops)} operations in order: " + "; ".join(
+    title = f"{plural.count(len(ops), 'operation')} in order: " + "; ".join(
         f"{number}, {client_name(o)}, {label}"
         for number, (o, label) in enumerate(zip(ops, labels, strict=True), 1)
     )

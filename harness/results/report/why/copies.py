@@ -17,9 +17,10 @@ from sunder.harness.results.report.why import answers, crashes, payloads
 from sunder.harness.results.report.why.case import VALUES_MAX, Case, Finding, list_values
 from sunder.harness.results.report.why.traffic import SAMPLE_MAX, SEARCHED_MAX, name_file
 from sunder.harness.results.report.why.values import Pattern
-from sunder.harness.results.wording import clock, count, integer, mapping
+from sunder.harness.results.wording import clock, integer, mapping
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
+from sunder.history.plural import count
 
 CONTROLS_MAX, CONTROL_NS, COPIES_MAX, HIDING_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
 CONTROLS_MIN = 3

@@ -9,8 +9,9 @@ from itertools import chain, islice
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.results.report.why.case import QUOTE_MAX, Case, Finding
 from sunder.harness.results.report.why.traffic import REACTION_NS, SAMPLE_MAX, name_file
-from sunder.harness.results.wording import clock, count, cut, join_items
+from sunder.harness.results.wording import clock, cut, join_items
 from sunder.history.history import NEVER
+from sunder.history.plural import count
 
 START_NS = 10_000_000_000
 """A process that has not answered a client yet counts as starting for this long."""

@@ -9,8 +9,9 @@ import msgspec
 from sunder.harness.results.report.charts.fault_spans import FaultSpan
 from sunder.harness.results.report.why.case import Case
 from sunder.harness.results.report.why.crashes import describe_disk
-from sunder.harness.results.wording import clock, count, join_items
+from sunder.harness.results.wording import clock, join_items
 from sunder.history.capture import Time
+from sunder.history.plural import count
 
 LISTED_MAX = 4
 FAILURES_MIN = 4

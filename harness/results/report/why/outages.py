@@ -14,10 +14,11 @@ from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.results import unusual
 from sunder.harness.results.report.why.case import QUOTE_MAX, Case, Finding
 from sunder.harness.results.report.why.traffic import SAMPLE_MAX
-from sunder.harness.results.wording import clock, count, cut, join_items
+from sunder.harness.results.wording import clock, cut, join_items
 from sunder.history.errors import generalize
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS
+from sunder.history.plural import count
 
 KINDS = frozenset(
     [

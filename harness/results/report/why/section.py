@@ -13,7 +13,8 @@ from sunder.harness.results.report.why.life import drawing
 from sunder.harness.results.report.why.story import Row
 from sunder.harness.results.report.why.traffic import match_words
 from sunder.harness.results.unusual import CLIENTS, Comparison
-from sunder.harness.results.wording import clock, count, cut, join_items
+from sunder.harness.results.wording import clock, cut, join_items
+from sunder.history.plural import count
 
 LIFELINES_MAX, TEXT_MAX, LIFELINE_WIDTH = 12, 400, 36
 

@@ -7,8 +7,9 @@ from typing import Annotated, NamedTuple
 
 import msgspec
 
-from sunder.harness.results.wording import clock, count, cut
+from sunder.harness.results.wording import clock, cut
 from sunder.history.capture import Time
+from sunder.history.plural import count
 
 FRAMES_MAX, FUNCTIONS_MAX, GROUPS_MAX, COMMON_GROUPS = 12, 16, 11, 3
 STACK_LINES_MAX, WIDTH, NAME_MAX = 6, 140, 60

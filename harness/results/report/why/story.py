@@ -18,10 +18,11 @@ from sunder.harness.results.report.why.case import Case, Finding
 from sunder.harness.results.report.why.crashes import find_start
 from sunder.harness.results.report.why.traffic import name_file, shorten
 from sunder.harness.results.unusual import CLIENTS, make_template
-from sunder.harness.results.wording import clock, count, duration, integer, mapping, plain
+from sunder.harness.results.wording import clock, duration, integer, mapping, plain
 from sunder.history.capture import Event
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS, PROBE
+from sunder.history.plural import count
 
 LATE_NS = 20_000_000
 """A message that takes longer stands where it arrives."""

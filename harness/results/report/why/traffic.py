@@ -15,10 +15,11 @@ from traceback import format_exception_only
 
 from sunder.harness.results.report.why import payloads
 from sunder.harness.results.report.why.values import Pattern
-from sunder.harness.results.wording import count, cut
+from sunder.harness.results.wording import cut
 from sunder.history.capture import Event, WordedKind
 from sunder.history.errors import generalize
 from sunder.history.history import NEVER, Operation
+from sunder.history.plural import count
 
 SEARCHED_MAX, SAMPLE_MAX = 2_000, 5_000
 """A search decodes at most so many events, and a count of shapes takes a sample of this size."""

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading
 from sunder.harness.results.report.why.life.picture import Box, Life, Row
-from sunder.harness.results.wording import clock, count, cut
+from sunder.harness.results.wording import clock, cut
+from sunder.history.plural import count
 
 BOX_WIDTH, BOX_HEIGHT, COLUMN_WIDTH, TRACK_HEIGHT = 168, 58, 208, 70
 GUTTER_WIDTH, ARC_WIDTH, LETTERS_MAX = 72, 11, 22

@@ -12,8 +12,9 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.harness.results.report.why.life.lanes import Trail, decode
-from sunder.harness.results.wording import clock, count, mapping
+from sunder.harness.results.wording import clock, mapping
 from sunder.history.capture import Event
+from sunder.history.plural import count
 from sunder.store import messages
 from sunder.store.messages import Message
 from sunder.store.ring import token
