@@ -4,6 +4,7 @@ Each block is a gzip member with whole lines. So a reader can begin at any block
 """
 
 import gzip
+import os
 import zlib
 from typing import BinaryIO
 
@@ -18,10 +19,30 @@ READ_BYTES = 1 << 16
 TEXT_BYTES_MAX = 1 << 20
 """The most text that one read returns, because a small file from a stranger may unpack to gigabytes."""
 
+COMMENT_BYTES_MAX = 1 << 10
+_COMMENT_BEGIN = GZIP + b"\x08\x10" + bytes(5) + b"\xff"  # RFC 1952: deflate, FCOMMENT, no time, any system
+_COMMENT_END = (
+    b"\0" + b"\x03\0" + bytes(8)
+)  # the end of the comment, no data, their checksum and their length
+
 
 def compress(lines: bytes) -> bytes:
     """Returns one block. Equal lines give equal blocks."""
     return gzip.compress(lines, LEVEL, mtime=0)
+
+
+def make_comment(text: bytes) -> bytes:
+    """Returns a block without lines, which has a comment in its gzip header. Every reader of the lines skips it."""
+    assert b"\0" not in text and len(text) <= COMMENT_BYTES_MAX, text
+    return _COMMENT_BEGIN + text + _COMMENT_END
+
+
+def read_comment(file: BinaryIO) -> bytes:
+    """Returns the text of the comment with which a file ends, or nothing."""
+    size = file.seek(0, os.SEEK_END)
+    file.seek(max(0, size - len(_COMMENT_BEGIN) - COMMENT_BYTES_MAX - len(_COMMENT_END)))
+    _, begin, rest = file.read().rpartition(_COMMENT_BEGIN)
+    return rest.removesuffix(_COMMENT_END) if begin and rest.endswith(_COMMENT_END) else b""
 
 
 class Blocks:

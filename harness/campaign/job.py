@@ -191,7 +191,7 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         return None
     folder = create_folder(runs, saved.title, saved.seed or 0, datetime.now(UTC), latest=False)
     shutil.copytree(attempt, folder, dirs_exist_ok=True)
-    correct_reports(folder, str(attempt.absolute()))
+    correct_reports(folder, attempt)
     return Sighting(
         configuration=job.configuration,
         settings=replace(job.settings, seed=saved.seed, world=saved.world),  # the job knows the user's paths

@@ -1,7 +1,8 @@
 """Tells the user what has changed since a run, and may give its replay another result."""
 
 from collections.abc import Mapping
-from typing import Any
+from os.path import basename
+from typing import Any, NamedTuple
 
 from sunder.harness.common import screen
 from sunder.harness.config import plugins
@@ -11,12 +12,13 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.results import environment as surroundings
+from sunder.harness.results.environment import Revisions, describe_code, describe_revision
 from sunder.harness.results.run_folder import SavedRun
-from sunder.harness.results.wording import join_items
+from sunder.harness.results.wording import join_items, mapping
 from sunder.history import capture
 from sunder.history.generator import MS
 from sunder.history.history import History, Operation
+from sunder.history.limits import printable, short
 from sunder.history.op import NEMESIS
 from sunder.machine.disk.sabotage import explain_sabotage
 from sunder.nemeses.schedule import select_scheduled_operations
@@ -105,24 +107,68 @@ def note_changes(source: Input) -> None:
     changed += [name for name, now in plugins.hash_plugins().items() if recorded.get(name, now) != now]
     for name in changed:
         screen.note(f"{name} was changed since this run, so results may differ")
-    if (revision := environment.get("revision")) is not None and revision != (now := surroundings.revision()):
-        screen.note(
-            f"sunder was at revision {revision} for this run, and is at {now or 'an unknown one'} now: results may differ"
-        )
+    for change in list_code_changes(source):
+        screen.note(f"{change}, so results may differ")
 
 
-def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> list[str]:
-    """Prints and returns the files that an attempt has read, and that differ from those of the original run.
+def list_code_changes(source: Input) -> list[str]:
+    """Says in which revisions sunder and the user's project differ from the original run. Skips what it has not recorded."""
+    then, now = Revisions.of(source.environment), Revisions.of(describe_code(source.settings.system))
+    pairs = {"sunder": (then.revision, now.revision)}
+    if then.project and now.project:
+        pairs = {"the project": (then.project.commit, now.project.commit), **pairs}
+    return [_describe_change(name, old, new) for name, (old, new) in pairs.items() if old and old != new]
 
-    Only some worlds know their inputs.
+
+def _describe_change(name: str, old: str, new: str | None) -> str:
+    was = f"{name} was at revision {printable(short(describe_revision(old)))} for this run"
+    if new is None:
+        return f"{was}, and git does not know its revision now"
+    if describe_revision(old) == describe_revision(new):
+        return f"{was}, and has other uncommitted changes now"
+    return f"{was}, and is at {describe_revision(new)} now"
+
+
+class InputChanges(NamedTuple):
+    """How the inputs of an attempt differ from those of the original run."""
+
+    changed: list[str]
+    """The inputs that both runs have read, with other content."""
+    different: list[str]
+    """The inputs that only the attempt has read, or of which it has read other files. Their content may be unchanged."""
+
+
+def compare_inputs(then: Mapping[str, Any], now: Mapping[str, Any]) -> InputChanges:
+    """Compares the `inputs` of two environments. Only some worlds record them.
+
+    A file may have another path now, for example because the replay runs in another folder. It is recognised by its
+    content, or else by its name. The hash of a package covers only the files that were read, which `input_names` tells.
     """
-    then: Any = environment.get("inputs") if type(environment.get("inputs")) is dict else {}
-    now: dict[str, str] = result.recorded.environment.get("inputs", {})
-    changed = [name for name, digest in now.items() if then.get(name, digest) != digest]
-    if then.keys() - now.keys():  # a file may have moved
-        changed += [name for name in now if name not in then]
+    old, new, old_names, new_names = (
+        mapping(each.get(key)) for key in ("inputs", "input_names") for each in (then, now)
+    )
+    gone = {name: digest for name, digest in old.items() if name not in new}
+    found = InputChanges([], [])
+    for name, digest in new.items() if old else ():
+        if digest == old.get(name) or (name not in old and digest in gone.values()):
+            continue
+        if name in old:
+            is_comparable = old_names.get(name, new_names.get(name)) == new_names.get(name)
+        else:
+            is_comparable = basename(name) in map(basename, gone)
+        (found.changed if is_comparable else found.different).append(name)
+    return found
+
+
+def note_changed_inputs(environment: Mapping[str, Any], result: Result) -> bool:
+    """Tells the user how the inputs of an attempt differ from those of the original run. Returns whether they do."""
+    changed, different = compare_inputs(environment, result.recorded.environment)
+    is_same = result.recorded.trace == environment.get("trace")
     if changed:
-        is_same = result.recorded.trace == environment.get("trace")
         effect = "but without any effect" if is_same else "so its seed may give another run"
         screen.note(f"changed since the original run, {effect}: {join_items(changed, CHANGES_MAX)}")
-    return changed
+    elif different and not is_same:
+        screen.note(
+            f"this attempt has read other files than the original run: {join_items(different, CHANGES_MAX)}"
+        )
+    return bool(changed or different)

@@ -36,6 +36,7 @@ from sunder.harness.judging.windows import judge_windows
 from sunder.harness.reproduce import capsule
 from sunder.harness.reproduce.long_runs import read_excerpt
 from sunder.harness.results import run_folder
+from sunder.harness.results.environment import read_label
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import History, Malformed
@@ -266,7 +267,7 @@ def _read_lone_history(path: Path) -> Input:
     repeated = read_excerpt(path, result) if journal is None else history
     schedule = _schedule_in(repeated)
     source = Input(name=str(path), settings=settings_of(schedule), schedule=schedule, result=result)
-    return replace(source, history=repeated, journal=journal)
+    return replace(source, history=repeated, journal=journal, environment=read_label(path))
 
 
 def of_schedule(content: Schedule | Mapping[str, Any], world: str | None = None) -> Input:

@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.registry import find_checker
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempt_ids import (
@@ -120,7 +121,7 @@ class Others:
             entry=self.entries.get(failure.symptom, ""),
             is_ignored=failure.is_named(self.ignored),
             seen_in="the saved run" if attempt is self.original else f"{series.name}, {attempt.id}",
-            path=str(run / path) if (run := series.run or self.new.run) else "",
+            path=shorten_path(run / path) if (run := series.run or self.new.run) else "",
         )
 
     def list_all(self) -> list[Other]:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
@@ -85,7 +86,7 @@ class Runner(msgspec.Struct, frozen=True):
         recording = Recording.begin(self.replay.settings, repeats="replay")
         result = run_in_folder(test, recording, watch=self.watch)
         recording.note_problems()
-        screen.note(f"this attempt is in {result.folder}")
+        screen.note(f"this attempt is in {shorten_path(recording.folder)}")
         return result
 
 

@@ -1,10 +1,13 @@
 """Describes the environment of a run, such as the versions and the machine."""
 
+from __future__ import annotations
+
 import contextlib
 import hashlib
 import os
 import platform
 import subprocess
+from collections.abc import Mapping
 from functools import cache
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -17,6 +20,7 @@ from sunder.harness.config import plugins
 from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
+from sunder.history import blocks, limits
 
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
 
@@ -41,6 +45,41 @@ class OwnBuild(msgspec.Struct, frozen=True):
         parts = [f"sunder {self.version}", f"source {self.source}", f"Python {self.python}"]
         parts += [f"plugin {name} {digest[:8]}".strip() for name, digest in self.plugins.items()]
         return ", ".join(parts)
+
+
+class _Project(msgspec.Struct, frozen=True):
+    commit: str | None = None
+
+
+class Revisions(msgspec.Struct, frozen=True):
+    """The part of an environment that names the code of a run: that of sunder, and that of the user's database."""
+
+    revision: str | None = None
+    project: _Project | None = None
+
+    @classmethod
+    def of(cls, environment: object) -> Revisions:
+        """A damaged environment names nothing."""
+        try:
+            return msgspec.convert(environment, cls)
+        except msgspec.ValidationError:
+            return cls()
+
+
+def label_history(file: Path, environment: Mapping[str, Any]) -> None:
+    """Adds the revisions to a finished history, so that it names its code even without its folder. Raises OSError.
+
+    They are a gzip comment, and not in the header: a run must give the same lines on every commit that behaves the same.
+    """
+    with open(os.open(file, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), "ab") as opened:
+        opened.write(blocks.make_comment(msgspec.json.encode(Revisions.of(environment))))
+
+
+def read_label(file: Path) -> dict[str, Any]:
+    """Returns the part of the environment that `label_history` has saved. It is empty for older or unpacked histories."""
+    with limits.regular(file) as opened, contextlib.suppress(msgspec.MsgspecError, ValueError):
+        return msgspec.to_builtins(msgspec.json.decode(blocks.read_comment(opened), type=Revisions))
+    return {}
 
 
 @cache
@@ -68,11 +107,15 @@ def describe(system: str = "") -> dict[str, Any]:
         "processors": os.cpu_count(),
         "hash_seed": os.environ.get("PYTHONHASHSEED", "random"),
         "versions": versions(),
-        "revision": revision(),
         "planted_bug": {"name": variant.planted_bug, "digest": variant.digest} if variant else None,
         "plugins": plugins.hash_plugins(),
-        **_describe_project(system),
+        **describe_code(system),
     }
+
+
+def describe_code(system: str) -> dict[str, Any]:
+    """Returns the part of the environment that has the `Revisions`."""
+    return {"revision": revision(), **_describe_project(system)}
 
 
 def _describe_project(system: str) -> dict[str, Any]:
@@ -123,6 +166,14 @@ def find_revision(folder: Path) -> str | None:
     except (OSError, subprocess.CalledProcessError):
         return None
     return f"{commit}{DIRTY}-{hashlib.sha256(changes).hexdigest()[:6]}" if changes else commit
+
+
+def describe_revision(revision: str) -> str:
+    """
+    >>> describe_revision("02dbbeb03"), describe_revision("02dbbeb03-dirty-a1b2c3")
+    ('02dbbeb03', '02dbbeb03 with uncommitted changes')
+    """
+    return commit_of(revision) + (" with uncommitted changes" if DIRTY in revision else "")
 
 
 def commit_of(revision: str) -> str:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import world_settings
 from sunder.harness.config.registry import WORLDS, find_world
@@ -35,7 +36,9 @@ class Step(msgspec.Struct, frozen=True):
     command: str
 
 
-def after_failure(folder: object, settings: Settings, environment: Mapping[str, object]) -> dict[str, Step]:
+def after_failure(
+    folder: Path | str, settings: Settings, environment: Mapping[str, object]
+) -> dict[str, Step]:
     """Returns the steps after a red run by their names, the next one first. `environment` is that of its folder."""
     commands = dict(next_commands(folder, settings))
     commands["shrink"] = commands["shrink"].rpartition(" --emit ")[0]
@@ -82,7 +85,7 @@ def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
                     Step(f"Copy the files of {place} {word} its loss", f"{debug_at(place, ns)} --files")
                 )
     if (folder / run_files.CAPTURE).is_file():
-        command = f"sunder report {shlex.quote(str(folder))} --pcap traffic.pcap"
+        command = f"sunder report {shlex.quote(shorten_path(folder))} --pcap traffic.pcap"
         steps.append(Step("Get all messages as a file for Wireshark", command))
     return steps
 
@@ -108,7 +111,7 @@ def complete_explain(run: run_folder.SavedRun) -> str:
     return dict(next_commands(run.folder, run.settings))["explain"] + missing
 
 
-def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str]]:
+def next_commands(folder: Path | str, settings: Settings) -> Iterator[tuple[str, str]]:
     """Yields the commands that are useful after a failed run in `folder`, as (name, command).
 
     >>> for word, command in next_commands("runs/latest", Settings(planted_bug="no-dots")):
@@ -118,7 +121,7 @@ def next_commands(folder: object, settings: Settings) -> Iterator[tuple[str, str
     shrink sunder shrink runs/latest --emit tests/regressions/test_no_dots.py
     capsule sunder capsule runs/latest
     """
-    place = shlex.quote(str(folder))
+    place = shlex.quote(shorten_path(folder))
     named = "".join(f" {shlex.quote(word)}" for word in plugins.words())
     own = "".join(
         f" {shlex.quote(word)}" for word in configuration.own_flags(configuration.own_settings(settings))
@@ -163,7 +166,7 @@ def loading(recorded: Iterable[str]) -> str:
     return "".join(f" --plugin {shlex.quote(name)}" for name in names)
 
 
-def test_commands(test: object) -> Iterator[tuple[str, str]]:
+def test_commands(test: Path | str) -> Iterator[tuple[str, str]]:
     """Yields the commands that run a test file, as (name, command). If packages are missing, the first command installs
     them.
     """
@@ -172,7 +175,7 @@ def test_commands(test: object) -> Iterator[tuple[str, str]]:
             yield "first", "pip install -e '.[test]'"
     elif find_spec("pytest") is None:
         yield "first", "pip install pytest"
-    yield "test", f"python -m pytest {shlex.quote(str(test))}"
+    yield "test", f"python -m pytest {shlex.quote(shorten_path(test))}"
 
 
 def test_name(settings: Settings) -> str:

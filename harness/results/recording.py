@@ -23,6 +23,7 @@ from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -126,6 +127,9 @@ class Recording:
         for verdict in result.checks:
             more |= find_checker(verdict.checker).list_files(verdict)
         self.conclude(result, more)
+        if not recorded.is_cut:  # a comment after half a block would damage the file
+            with contextlib.suppress(OSError):
+                surroundings.label_history(self.folder / run_files.HISTORY, self.environment)
         return msgspec.structs.replace(result, path=str(self.folder))
 
     def conclude(self, result: Result, more: Mapping[str, bytes | str] | None = None) -> None:
@@ -237,11 +241,16 @@ def point_latest(runs: Path, folder: Path) -> None:
     temporary.replace(latest)
 
 
-def correct_reports(folder: Path, before: str) -> None:
-    """Replaces the former path of a run folder in its reports."""
+def correct_reports(folder: Path, before: Path) -> None:
+    """Replaces the former path of a run folder in its reports. They have it in the absolute or in the short form."""
+
+    def write(path: str) -> bytes:
+        return html.escape(shlex.quote(path)).encode()
+
+    here, absolute = write(shorten_path(folder)), before.absolute()
     for report in folder.rglob(run_files.REPORT):
-        here = html.escape(shlex.quote(str(folder)))
-        run_folder.write_file(report, report.read_bytes().replace(before.encode(), here.encode()))
+        page = report.read_bytes().replace(write(str(absolute)), here)
+        run_folder.write_file(report, page.replace(write(shorten_path(absolute)), here))
 
 
 def discard_folder(folder: Path) -> None:

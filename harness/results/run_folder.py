@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.fault_schedule import join_lines
 from sunder.harness.config.project.place import find_file
@@ -235,7 +236,7 @@ def command_of(
     If the settings come from a file, the user must fill in each path and host, such as `--hosts FILE`.
     """
     if settings.faults is not None and "\n" in settings.faults:
-        faults = join_lines(settings.faults) if folder is None else str(folder / run_files.FAULTS)
+        faults = join_lines(settings.faults) if folder is None else shorten_path(folder / run_files.FAULTS)
         settings = msgspec.structs.replace(settings, faults=faults)
     chosen = configuration.read(configuration.variables(environment or {}), configuration.ENVIRONMENT)
     also = {*chosen, *dict(chosen.get("options", ()))}

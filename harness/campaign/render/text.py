@@ -14,6 +14,7 @@ from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import run_folder
@@ -262,7 +263,7 @@ def introduce_lines(entry: Entry) -> str:
 
 def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     """Returns the command that a reader of an entry needs next, and what it does."""
-    bugs = f"sunder bugs {shlex.join([str(s.folder), entry.id])}"
+    bugs = f"sunder bugs {shlex.join([shorten_path(s.folder), entry.id])}"
     replay = make_command(entry, s)
     if entry.is_accepted and entry.note.is_decision:
         return f"{bugs} --clear", "let it fail campaigns again"

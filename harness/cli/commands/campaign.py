@@ -36,6 +36,7 @@ from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
 from sunder.harness.config.objects import list_own_options
@@ -320,14 +321,16 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
         stack.enter_context(closing(running.executor))
         if running.begin(resume=resume) and resume:
             screen.note(
-                f"--resume found no earlier campaign in {plan.folder}, so this command starts a new one"
+                f"--resume found no earlier campaign in {shorten_path(plan.folder)}, so this command starts a new one"
             )
         amount = (
             f"searching for {screen.duration(budget.seconds)}"
             if plan.shares
             else f"{count(running.planner.left, 'job')} to run"
         )
-        screen.note(f"{plan.name}, campaign {running.log.campaign}: {amount}; results go to {plan.folder}")
+        screen.note(
+            f"{plan.name}, campaign {running.log.campaign}: {amount}; results go to {shorten_path(plan.folder)}"
+        )
         state: State = "ended"
         why = ""
         try:
@@ -381,10 +384,10 @@ def print_summary(s: Summary) -> None:
             *(entry.trace.builds if entry.trace and s.started.base else ()),
         ):
             screen.prose(f"{'':7}  {line}")
-    screen.out(f"page     {s.folder / lists.INDEX}")
+    screen.out(f"page     {shorten_path(s.folder / lists.INDEX)}")
     if s.red:
         screen.out(f"next     {text.make_command(s.red[0], s)}")
     elif s.unproved and not entries:
         screen.out(f"next     {text.make_next_command(s.unproved[0], s)[0]}")
     elif entries:
-        screen.out(f"accept   sunder bugs {shlex.join([str(s.folder), entries[0].id])} --mute")
+        screen.out(f"accept   sunder bugs {shlex.join([shorten_path(s.folder), entries[0].id])} --mute")

@@ -23,15 +23,17 @@ from sunder.harness.cli.options import (
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, replaying
-from sunder.harness.reproduce.changes import note_sabotage
+from sunder.harness.reproduce.changes import list_code_changes, note_sabotage
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import output
+from sunder.harness.results.environment import Revisions
 from sunder.harness.results.next_steps import next_commands
 from sunder.history import plural
 from sunder.nemeses.schedule import encode_schedule
@@ -99,12 +101,12 @@ def replay(
         planned, saves=True, seconds_max=seconds_max, allowed=allowed, watch=running.watch_run
     )
     result = replaying.reproduce(runner, times)
-    last = {"report": str(result.folder / run_files.REPORT)} if result.folder else {}
+    last = {"report": shorten_path(result.folder / run_files.REPORT)} if result.folder else {}
     if as_json:
         screen.json(output.project(result, output.REPLAY))
     else:
         if source.result is not None:
-            print_comparison(source.result, result)
+            print_comparison(source, result)
         if verbose or source.result is None:
             console.print_result(result, last, verbose=verbose)
         else:
@@ -114,10 +116,10 @@ def replay(
     return exits.VALID if result.reproduced else exits.INVALID
 
 
-def print_comparison(original: Result, result: Result) -> None:
+def print_comparison(source: inputs.Input, result: Result) -> None:
     """Prints whether a replay has shown the failure of the original run, and how often."""
-    attempts = result.attempts
-    assert attempts is not None, result
+    original, attempts = source.result, result.attempts
+    assert original is not None and attempts is not None, result
     rates = f"  {Rate(attempts.matched or 0, attempts.times)}" if attempts.times > 1 else ""
     if not result.reproduced:
         screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}{rates}")
@@ -125,6 +127,8 @@ def print_comparison(original: Result, result: Result) -> None:
         screen.prose(f"    now   {result.message}")
         if result.verdict is Valid.INVALID and attempts.missing:
             screen.prose(f"    no longer shown: {', '.join(attempts.missing)}")
+        for line in _describe_code(source):
+            screen.prose(f"    code  {line}")
         if original.verdict is Valid.INVALID:
             screen.note("a replay may pass by chance: `sunder fixed` says whether the bug is gone")
         return
@@ -132,6 +136,16 @@ def print_comparison(original: Result, result: Result) -> None:
     screen.prose(f"{screen.paint('REPRODUCED', 'green')}{rates}{how}  {result.message}")
     if attempts.missing:
         screen.prose(f"    no longer shown: {', '.join(attempts.missing)}")
+
+
+def _describe_code(source: inputs.Input) -> list[str]:
+    """Says whether other code may be the reason for another result."""
+    then = Revisions.of(source.environment)
+    if then.revision is None:
+        return ["the run does not name its revision, so it may come from other code"]
+    if then.project and then.project.commit is None:
+        return ["the project was in no git repository, so it may have changed", *list_code_changes(source)]
+    return list_code_changes(source)
 
 
 def run_branches(branches: Mapping[int, Settings], runs: str) -> int:

@@ -22,6 +22,7 @@ from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, processes, progress, screen
 from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
@@ -330,7 +331,7 @@ def print_result(
         last["hint"] = "if your database allows stale reads, weaken `guarantees` in sunder.yaml"
     if (collected := folder / run_files.COLLECTED).is_dir():
         last["files"] = str(collected)
-    last |= {"report": str(report)} if report.is_file() else {"folder": str(folder)}
+    last |= {"report": shorten_path(report)} if report.is_file() else {"folder": shorten_path(folder)}
     console.print_result(result, last | _choose_next_step(recording, result), verbose=verbose)
     for node, address in addresses.items():
         screen.out(f"running  {node}  {address}")

@@ -14,6 +14,7 @@ from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_memory_limit, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config.objects import make_test, read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -134,7 +135,7 @@ def conclude(
             step = " && ".join(command for _, command in next_steps.test_commands(test))
         if test and settings.planted_bug is not None:
             screen.note("the new test passes, because the bug was planted only in a copy of the store")
-    lines = {"report": str(saved.folder / run_files.REPORT), "next": step}
+    lines = {"report": shorten_path(saved.folder / run_files.REPORT), "next": step}
     console.print_result(replace(last, path=str(saved.folder)), lines, verbose=verbose)
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
 

@@ -15,6 +15,7 @@ from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.judging.summary import Fact
 from sunder.harness.results import tally
+from sunder.harness.results.environment import describe_revision
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import (
     agreement,
@@ -247,7 +248,7 @@ def _next_step(step: Step, header: Header, environment: Mapping[str, Any]) -> Ma
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
         notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
     if project := mapping(environment.get("project")):
-        commit = re.sub("-dirty.*", " with uncommitted changes", str(project.get("commit") or ""))
+        commit = describe_revision(str(project.get("commit") or ""))
         notes.append(
             f"in your checkout of {header.system}, which has {project.get('file')}"
             + (f", at commit {commit}" if commit else "")

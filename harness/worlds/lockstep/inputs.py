@@ -53,17 +53,36 @@ def list_variables() -> dict[str, str]:
 
 def summarize(end: End) -> dict[str, str]:
     """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
-    groups: dict[str, set[str]] = {}
-    for _, path, digest in end.inputs:
-        if not IRRELEVANT.search(path):
-            groups.setdefault(_name_group(os.path.normpath(path)), set()).add(digest)
-    found = {
-        group: xxh3_64_hexdigest("".join(sorted(each)).encode()) for group, each in sorted(groups.items())
-    }
+    found = {group: _hash_set({digest for _, digest in files}) for group, files in _group_files(end).items()}
     # One hash covers all variables, because that of a single password could be guessed.
     found["the environment variables"] = sha256(repr(list_variables()).encode()).hexdigest()[:16]
     found["the kernel"] = os.uname().release
     return found if end.hides_processor else found | {"the processor": _read_processor()}
+
+
+def summarize_names(end: End) -> dict[str, str]:
+    """Returns a hash of the names of the files that were read, for each input of several files.
+
+    Two runs may import different modules of one package. Its hash then differs, although no file has changed.
+    """
+    return {
+        group: _hash_set({os.path.basename(path) for path, _ in files})
+        for group, files in _group_files(end).items()
+        if not any(os.path.basename(path) == os.path.basename(group) for path, _ in files)
+    }
+
+
+def _group_files(end: End) -> dict[str, set[tuple[str, str]]]:
+    """Returns the path and the hash of each file of an input, by the name of the input."""
+    groups: dict[str, set[tuple[str, str]]] = {}
+    for _, path, digest in end.inputs:
+        if not IRRELEVANT.search(path):
+            groups.setdefault(_name_group(path := os.path.normpath(path)), set()).add((path, digest))
+    return dict(sorted(groups.items()))
+
+
+def _hash_set(texts: set[str]) -> str:
+    return xxh3_64_hexdigest("".join(sorted(texts)).encode(errors="replace"))
 
 
 def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:

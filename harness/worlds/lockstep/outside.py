@@ -102,6 +102,7 @@ def record(
         **answer.recorded.environment,
         "scheduling": world.scheduling,
         "inputs": inputs.summarize(end) | inputs.hash_services({**job.blueprints, CLIENTS: job.client}),
+        "input_names": inputs.summarize_names(end),
     }
     is_cut = answer.recorded.is_cut or not is_saved
     epoch_ns = to_epoch_ns(test.date)

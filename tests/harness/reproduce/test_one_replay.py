@@ -10,8 +10,10 @@ import pytest
 from commands import printed
 
 import sunder
+from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.judging import run_files
+from sunder.harness.results.next_steps import next_commands
 from sunder.nemeses.fault import Kill
 from sunder.nemeses.schedule import Schedule, encode_schedule
 from sunder.nemeses.target import LEADER
@@ -28,6 +30,13 @@ def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
     for name in (run_files.HISTORY, run_files.RESULTS):
         assert (folder / name).read_bytes() == (other / name).read_bytes()
     assert sunder.replay(folder).reproduced
+
+
+def test_paths_below_the_working_directory_are_shown_relative_to_it(alone: Path) -> None:
+    words = ["run", "--time", "0.1s", "--seed", "1", "--nemesis", "none", "--runs", str(alone / "runs")]
+    assert "report   runs/" in printed(words).out
+    steps = dict(next_commands(alone / "runs/latest", Settings()))
+    assert steps["replay"] == "sunder replay runs/latest"
 
 
 @pytest.mark.slow

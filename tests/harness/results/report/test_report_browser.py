@@ -209,6 +209,18 @@ def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page
     assert page.evaluate("window.copied") == COMMAND
 
 
+def test_a_long_path_in_a_command_is_clipped_but_copied_whole(red: Path, page: Page, tmp_path: Path) -> None:
+    path = f"/{'long-folder/' * 10}runs/cart/20260101-7"
+    (file := tmp_path / "report.html").write_text(
+        red.read_text().replace("runs/cart/20260101-7<", f"{path}<")
+    )
+    drawn(page, file)
+    command = page.locator("#next .command code").first
+    assert command.get_by_title(path).evaluate("word => word.offsetWidth") < 400
+    selected = command.evaluate("code => (getSelection().selectAllChildren(code), getSelection().toString())")
+    assert selected == f"sunder replay {path}"
+
+
 def odd(folder: Path, name: str) -> Path:
     """The report of an unusual or broken run."""
     run = sample_runs.history(seconds=4)
