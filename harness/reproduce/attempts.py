@@ -44,13 +44,14 @@ from sunder.nemeses.pacing import reconnect_events
 from sunder.nemeses.pins import Pins
 
 START_ATTEMPTS = 120
-"""An attempt may take as long as this many short runs, on top of its own. Images may have to be built first."""
+"""An attempt gets the time of this many short runs in addition to its own, because images may have to be built first."""
 
 STEPS_MAX = 20
-"""A run with more steps counts as not shrunk. Some of its faults miss in every attempt."""
+"""A run with more faults and heals than this counts as not shrunk. In such a run, some faults always have no effect."""
 
 HEALTH = ("node", "formation", "heal", PROGRESS, errors.OBLIGATION)
-"""The kinds of obligations that no run is too short for. If the failing run has left one open, its bug may be the cause."""
+"""The kinds of obligations that even a tiny run can meet. An attempt must meet them, even if the failing run has not,
+because there the bug may have been the reason."""
 
 Outcome = Literal["failed", "failed differently", "passed", "unknown", "error"]
 RED: tuple[Outcome, ...] = ("failed", "failed differently")
@@ -64,13 +65,13 @@ class Attempt(msgspec.Struct, frozen=True):
     message: str = ""
     failures: tuple[Failure, ...] = ()
     tested: tuple[str, ...] = ()
-    """What it has tested of the things that another build may lack: failpoints, maintenance operations and guarantees."""
+    """The failpoints, maintenance operations and guarantees that it has tested. Another build may lack some of them."""
     folder: str = ""
-    """Where it is saved within the folder of the original run: if it is a failed variation, or the first with another failure."""
+    """Its path within the original run's folder. Only failed variations are saved, and the first attempt with another failure."""
     pinned_ns: int = 0
-    """Until when it has had pinned choices."""
+    """The time up to which its random choices were pinned."""
     common_ns: int = 0
-    """For the original seed in a world with pins: how long it has followed the course of the failure."""
+    """For the original seed in a world with pins: how long its timing was the same as that of the failing run."""
     messages: tuple[str, ...] = ()
     """The message of each of its failures. Attempts that an earlier release has saved have none."""
     operations: int = 0
@@ -107,7 +108,7 @@ class Original(msgspec.Struct, frozen=True):
     """What the failing run has shown. An attempt passes only if it tests at least as much."""
 
     failures: Collection[Failure]
-    """Without any, every failure counts."""
+    """If this is empty, every failure counts."""
     unproved: Collection[str] | None
     """Its open obligations, if they are known. A shrunk run has several, because it does so little."""
     ineffective: Collection[int] | None
@@ -162,7 +163,9 @@ class Original(msgspec.Struct, frozen=True):
 def _list_targets(result: Result) -> Iterator[str]:
     """Yields the failpoints that faults have hit, and the maintenance operations that have worked."""
     for fault in filter(describe_failpoint, timeline_of(result.history).causes):
-        if (name := seen_after(fault).get("failpoint")) != SEND_UNSYNCED:  # a right fix may remove this one
+        if (
+            name := seen_after(fault).get("failpoint")
+        ) != SEND_UNSYNCED:  # a correct fix may remove this failpoint
             yield f"the failpoint `{name}`"
     for _, each in maintenance.list_attempts(result.history):
         if each.has_worked:
@@ -240,7 +243,7 @@ class Repeat(Task, frozen=True, kw_only=True):
     own: dict[str, str]
     """The settings that only the user may choose, such as hosts, as text."""
     known: frozenset[str] = frozenset()
-    """The symptoms for which it need not be saved, apart from those of the original run."""
+    """An attempt is saved only if it has a symptom that is neither here nor in the original run."""
 
     @property
     def seconds_max(self) -> float:

@@ -1,4 +1,4 @@
-"""Tells the user what has changed since a run, and may give its replay another result."""
+"""Tells the user what has changed since a run, because that may give its replay another result."""
 
 from collections.abc import Mapping
 from os.path import basename
@@ -37,13 +37,13 @@ def explain_scheduling(world: str, then: object) -> str:
 
 
 def check_scheduling(run: Input | SavedRun) -> str:
-    """Does the same for a saved run."""
+    """Returns the warning of `explain_scheduling` for a saved run, or ""."""
     then = run.environment.get("scheduling", 1)
     return explain_scheduling(run.settings.world, then) if "trace" in run.environment else ""
 
 
 def find_first_difference(then: History, now: History) -> str:
-    """Says which operation or fault was the first to go another way. Returns "" if there is none."""
+    """Says which operation or fault was the first to differ between two runs. Returns "" if there is none."""
 
     def describe(o: Operation) -> str:
         name = " ".join(str(each) for each in (o.f, o.key, o.node and f"on {o.node}") if each)
@@ -66,9 +66,9 @@ def find_first_difference(then: History, now: History) -> str:
 
 
 def find_common_ns(source: Input, result: Result) -> int:
-    """Returns how long an attempt has followed the course of the saved run. Returns 0 if that is unknown.
+    """Returns for how long an attempt had the same timing as the saved run. Returns 0 if that is unknown.
 
-    The course is the timing of all messages, syncs and stalls. Their contents may differ, and so may the logs.
+    This compares the times of all messages, syncs and stalls. Their contents may differ, and so may the logs.
     """
     then = capture.read(source.folder / run_files.CAPTURE) if source.folder else []
     old, new = (

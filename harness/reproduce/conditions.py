@@ -25,7 +25,8 @@ MILDER = {
     "power-loss-in-first-start": ("kill-in-first-start",),
     **dict.fromkeys(_KILLS, ("kill",)),
 }
-"""The faults that include others. For example, a bug that needs a kill also shows after a power loss."""
+"""Maps a fault to the milder faults whose effects it includes. For example, a bug that needs a kill also
+shows after a power loss."""
 
 _ABSENCES = {"kill", "kill-at-failpoint", "pause", "hold-at-failpoint", "partition"}
 OUTAGES = frozenset({*_ABSENCES, "client", "network", "slow-disk", "throttle"})
@@ -41,7 +42,7 @@ KNOBS = "knobs"
 
 
 class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """What a run has, or what a failure needs."""
+    """The kinds of faults and the settings of a run. After shrinking, these are the ones without which its failure disappears."""
 
     faults: tuple[str, ...] = ()
     tuning: dict[str, str] = {}
@@ -49,11 +50,11 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     options: dict[str, str] = {}
     """The other options that the user has chosen. They may change a guarantee, so they always stay."""
     protections: dict[str, tuple[str, ...]] = {}
-    """The tuning that makes the database safer, each with the faults that must then do no harm."""
+    """The tuning options that make the database safer, each with the faults that it protects from."""
 
     @property
     def words(self) -> tuple[str, ...]:
-        """What tells these conditions from others.
+        """The names of the faults and settings, for comparing and for printing.
 
         >>> Conditions(faults=("kill",), tuning={"snapshot_count": "10"}, options={"reads": "local"}).words
         ('kill', 'snapshot_count', 'reads=local')
@@ -63,7 +64,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def settings(self) -> dict[str, str]:
-        """The tuning that users know. Any knob may seem needed, only because it shifts the timing."""
+        """The tuning options that users can set. An internal constant may seem needed only because it shifts the timing."""
         return {name: value for name, value in self.tuning.items() if "." not in name}
 
     @property
@@ -85,15 +86,15 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The harms of the implied faults. Most faults cause an outage too."""
         return Conditions(faults=tuple(self.implied)).harms | ({OUTAGE} if self.faults else set[str]())
 
-    def allow(self, needs: Conditions) -> bool:
-        """Whether a bug with these needs can show under these conditions."""
-        has_all = needs.harms <= self.all_harms and needs.settings.keys() <= self.tuning.keys()
-        return has_all and needs.options == self.options and not self.protect_from(needs)
+    def allow(self, bug: Conditions) -> bool:
+        """Whether a run with these conditions has everything that a `bug` requires."""
+        has_all = bug.harms <= self.all_harms and bug.settings.keys() <= self.tuning.keys()
+        return has_all and bug.options == self.options and not self.protect_from(bug)
 
-    def protect_from(self, needs: Conditions) -> bool:
-        """Whether a setting rules out a bug that was only seen without it. A failure despite it is another bug."""
-        added = self.protections.keys() - needs.tuning.keys() - needs.protections.keys()
-        return any(covers(self.protections[name], needs.faults) for name in added)
+    def protect_from(self, bug: Conditions) -> bool:
+        """Whether one of these settings prevents a bug that was only seen without it. A failure is then another bug."""
+        added = self.protections.keys() - bug.tuning.keys() - bug.protections.keys()
+        return any(covers(self.protections[name], bug.faults) for name in added)
 
     def intersect(self, other: Conditions) -> Conditions:
         """Returns what both have, and the protections of either."""
@@ -106,7 +107,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def covers(protects_from: Collection[str], faults: Iterable[str]) -> bool:
-    """Whether an option protects from one of these faults. A name also stands for that fault at a special moment.
+    """Whether an option protects from one of these faults. That includes the same fault at a failpoint, or in a first start.
 
     >>> covers(["power-loss"], ["power-loss-in-first-start"]), covers(["power-loss-at-failpoint"], ["power-loss"])
     (True, False)

@@ -9,14 +9,16 @@ import msgspec
 from sunder.history import plural
 
 CHECKPOINTS = (5, 10, 20, 40, 80, 160)
-"""The numbers of attempts after which two rates are compared. Each comparison is another chance to be misled, so they share
-the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
+"""The numbers of attempts after which two rates are compared. Each comparison is another chance of a false positive, so
+they share the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
 
 CERTAINTY_MIN = 0.95
 
 FACTOR_MIN = 1.5
+"""One rate exceeds another only if it is at least this many times as high."""
 
 OVERLOOKED = 0.05
+"""The accepted chance that all attempts miss a failure."""
 ATTEMPTS_NEEDED_MAX = 10
 
 

@@ -56,7 +56,7 @@ def _difference(mine: Mapping[str, str], other: Mapping[str, str]) -> str:
 
 
 def confirm_failure(test: Test, result: Result) -> Result:
-    """Repeats a failed run in a second process, if its world has seen all its events. Returns the result with `again` set."""
+    """Repeats a failed run in a second process, if its world has recorded a trace. Returns the result with `again` set."""
     is_long = result.history.is_excerpt
     if is_long or not result.recorded.trace or result.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
         return result

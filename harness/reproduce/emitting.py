@@ -51,8 +51,8 @@ This test makes {times} attempts, which miss the bug in about {overlooked:.0%} o
 """
 
 PINNED = """\
-New seeds often miss the bug, so the schedule pins the random choices that it needs. Pins lose their effect when the
-timing of the database changes. A pass then proves less, although the test also makes {times} attempts without them.
+New seeds often miss the bug, so the schedule fixes the random choices that cause it (`pins`). That stops working when
+the timing of the database changes. A pass then proves less, although the test also makes {times} attempts without pins.
 """
 
 PATCH = """

@@ -47,7 +47,7 @@ GARBAGE_OBJECTS = 200_000
 
 
 class Build(msgspec.Struct, frozen=True, kw_only=True):
-    """What makes a process test one build of a database. All of it comes from the user, and none from a saved run."""
+    """Makes a worker process test one build of a database. All of it comes from the user, and none from a saved run."""
 
     planted_bug: str | None = None
     variables: dict[str, str] = {}
@@ -70,7 +70,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
     answer: ClassVar[Any]
 
     settings: Settings
-    """Those of the runs that it makes. They decide its time limit, and how many such tasks run at once."""
+    """The settings of the runs that it makes. They decide its time limit, and how many such tasks run at once."""
     folder: str = ""
     """The run folder that it reads and writes."""
 
@@ -83,7 +83,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True):
         return run_seconds + rounds * ROUND_SECONDS + GRACE_SECONDS
 
     def __str__(self) -> str:
-        """Names it in the progress."""
+        """Names it in the progress line."""
         return self.settings.title
 
     def choose_build(self, usual: Build) -> Build:
@@ -273,7 +273,10 @@ class Executor:
         return self.run(choose, build, is_late)
 
     def _list_full_worlds(self, machine: str) -> set[str]:
-        """Tasks on hosts or in the user's containers share their nodes. All others only share the memory of a machine."""
+        """Returns the worlds in which a machine can start no further task.
+
+        Tasks on hosts or in the user's containers share their nodes. All others only share the memory of a machine.
+        """
         full, counts = set[str](), Counter[str]()
         for worker, task in self._running.values():
             world = task.settings.world

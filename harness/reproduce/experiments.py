@@ -40,7 +40,7 @@ REDUCING = {
     passes.remove_other_keys: 0.1,
     passes.remove_faults: 0.5,
 }
-"""The passes that keep each fault what it is, with their shares of the remaining time."""
+"""The passes that only remove events, and change no fault. They come with their shares of the remaining time."""
 
 Group = tuple[TimedFault, ...]
 """A fault, and its heals."""
@@ -59,7 +59,7 @@ def find_needs(replay: Replay, key: AnomalyKey, message: str, budget_seconds: fl
         if s.found is None:
             return None
         groups = excerpts.group_faults(s.best)
-        fragile = [each for each in groups if s.recall_without(each)]
+        hides_failure = [each for each in groups if s.recall_without(each)]
         experiments = Experiments(
             s, _find_lines(source, whole), s.best.skipped_ticks - whole.skipped_ticks << MOMENT_BITS
         )
@@ -74,8 +74,8 @@ def find_needs(replay: Replay, key: AnomalyKey, message: str, budget_seconds: fl
         attempts=budget.attempts,
         settings=next((each.settings for each in earlier or () if each.anomaly == message), dict[str, str]()),
         needed=experiments.needed[::-1],
-        unclear=[line for line in others if left[line] in fragile],
-        untested=[line for line in others if left[line] not in fragile],
+        unclear=[line for line in others if left[line] in hides_failure],
+        untested=[line for line in others if left[line] not in hides_failure],
         needless=len(excerpts.group_faults(whole)) - len(left) + len(experiments.needless),
         certain_ns=experiments.certain_ns,
         pins=experiments.pins,
@@ -105,7 +105,7 @@ class Experiments:
     pins: list[str] = field(default_factory=list[str])
     shows_on_ext4: bool | None = None
     _controls: dict[int, int] = field(default_factory=dict[int, int])
-    """For each time from which choices were drawn anew: how many attempts the control took, or 0 if it failed too rarely."""
+    """For each time from which a new seed decided: how many attempts the control took, or 0 if it failed too rarely."""
 
     def run(self) -> None:
         self._try_ext4()
@@ -130,12 +130,13 @@ class Experiments:
         return CHEAP_FAILURES_MIN if self.s.oracle.world.simulated else FAILURES_MIN
 
     def _try_ext4(self) -> None:
+        """If the disk has lost more than ext4 would, finds out whether the failure also shows on ext4."""
         s = self.s
         if s.found and list_harsh_losses(s.found.result.history):
             s.budget.check()
-            kinder = replace(s.best, config={**s.best.config, "file_system": "ext4"})
+            schedule = replace(s.best, config={**s.best.config, "file_system": "ext4"})
             on_ext4 = replace(s.settings, file_system="ext4")
-            self.shows_on_ext4 = s.run(kinder, "with ext4", settings=on_ext4) is not None
+            self.shows_on_ext4 = s.run(schedule, "with ext4", settings=on_ext4) is not None
 
     def _find_control(self, times: Sequence[int]) -> int | None:
         """Returns the earliest of these times from which new choices mostly keep the failure. Spends half of the time."""
@@ -147,6 +148,7 @@ class Experiments:
         return times[high] if high < len(times) else None
 
     def _control(self, begin_ns: int) -> bool:
+        """Whether the unchanged schedule fails often enough if new seeds decide from this time on."""
         attempts_max = CHEAP_ATTEMPTS_MAX if self.s.oracle.world.simulated else ATTEMPTS_MAX
         self._controls[begin_ns] = failed = attempts = 0
         while failed < self._failures_min <= failed + attempts_max - attempts:
@@ -159,6 +161,7 @@ class Experiments:
         return failed == self._failures_min
 
     def _test(self, group: Group, begin_ns: int) -> None:
+        """Gives the schedule without one fault as many attempts as the control took. The fault is needed if none fails."""
         s, attempts, fault = self.s, self._controls[begin_ns], group[0]
 
         def fails(schedule: Schedule, what: str) -> bool:

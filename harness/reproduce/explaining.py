@@ -23,7 +23,7 @@ SUMMARY_LINES = 4
 
 
 def find_decisive(source: Input, events: Sequence[Event]) -> Moment | None:
-    """Returns the decisive moment of the failure that a run stands for. Its node is "" if none stands out."""
+    """Returns the decisive moment of a run's main failure. Its node is "" if none stands out."""
     if not (examined := _examine(source, events)):
         return None
     case, finding = examined

@@ -31,7 +31,7 @@ def had_nothing_to_lose(result: Result, family: str) -> bool:
 def _found_all_synced(fault: Operation, history: History) -> bool:
     """Whether a power loss had nothing to lose, or has waited in vain for unsynced data while a write succeeded.
 
-    That is what a mended fsync looks like.
+    That is expected once a missing fsync has been added.
     """
     if fault.f == "power-loss-at-failpoint" and description(fault).get("failpoint") == SEND_UNSYNCED:
         armed_ns = fault.invoke.time + description(fault).get("delay_ns", 0)

@@ -96,7 +96,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return bool(self.environment.get("scheduled"))
 
     def list_failures(self) -> list[Failure]:
-        """Returns the failures of the original run. The first is the one that it stands for: by default, the worst."""
+        """Returns the failures of the original run. The first is the one that a campaign or shrinking chose, else the worst."""
         found = list_failures(self.settings.system, self.result.checks if self.result else ())
         ordered = sorted(found, key=lambda each: each.severity)
         chosen = msgspec.convert(self.environment.get(run_folder.FAILURE), Failure | None)
@@ -109,7 +109,7 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return [key for key in self.anomalies if self.identify(key).symptom == failure.symptom]
 
     def identify(self, key: AnomalyKey) -> Failure:
-        """Returns the failure that an anomaly of the original run shows, without marks."""
+        """Returns the failure that an anomaly of the original run shows, without its identifying log lines."""
         return Failure.of(self.settings.system, key[0], self.anomalies[key])
 
     def choose_failures(self, name: str | None) -> list[Failure]:

@@ -1,4 +1,4 @@
-"""Chooses what to replay of a run in windows, which may be too long to fit into the memory."""
+"""Chooses what to replay of a run that was judged in windows. Its history may be too long to fit into memory."""
 
 import math
 from collections import deque
@@ -23,7 +23,7 @@ FAULTS_BEFORE_NS, FAULTS_AFTER_NS = 20_000_000_000, 40_000_000_000
 
 
 def read_excerpt(path: Path, result: Result) -> History:
-    """Returns a short history completely. Of a long one, returns the stretch around the first anomaly, moved to the time 0.
+    """Returns a short history completely. Of a long one, returns the part around the first anomaly, moved to the time 0.
 
     Raises UsageError if a long history has no anomaly, and Malformed if it is damaged.
     """

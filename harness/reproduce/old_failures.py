@@ -1,4 +1,4 @@
-"""Sorts the other failures that a comparison of builds meets: bugs of their own, or what a wrong fix has left behind.
+"""Sorts the other failures that a comparison of builds meets: separate bugs, or the remains of a wrong fix.
 
 One bug can have several symptoms, and a wrong fix may turn one into another. So another failure is set apart only if it
 was there before the fix, and the fix has not made it more frequent. That still does not prove that it has another cause.
@@ -29,10 +29,10 @@ from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.reproduce.series import ALIKE_FAILURES_MIN, FILE, UNSEEN_MAX, Series
 
 OLD_VARIATIONS = 15
-"""How far to search the old build for another failure."""
+"""How many variations search the old build for a failure that the new build has shown."""
 
 WORK_SHARE_MIN = 0.75
-"""A run with another failure has ended early if it has less than this share of the operations that the failure has needed."""
+"""A run with another failure has ended too early to count if it has less than this share of the shortest failing run's operations."""
 
 
 class Other(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,7 +100,7 @@ class Others:
     def find_remainder(self) -> Failure | None:
         """Returns a failure with which a shrunk run still fails most of the time.
 
-        Such a run has only what the asked failure needs, so both probably have one cause.
+        A shrunk run has only the events that cause the failure in question, so both failures probably have one cause.
         """
         for each in sorted(self._apart, key=str) if self.is_shrunk else ():
             rate = _count(self.new, each, _list_repeats(self.new))
@@ -139,7 +139,9 @@ class Others:
 
     def _is_old(self, failure: Failure, red: Attempt) -> bool:
         """Whether a failure was there before the fix. Searches the old build, the most promising runs first."""
-        if failure.symptom == self.asked.symptom:  # a wrong fix may only have removed the marks
+        if (
+            failure.symptom == self.asked.symptom
+        ):  # a wrong fix may only have removed the log lines that identify it
             return False
 
         def is_known() -> bool:
@@ -193,7 +195,10 @@ class Others:
 
 
 def _may_hide(other: Failure, asked: Failure) -> bool:
-    """A checker may stop at its first anomaly, a node crashes only once, and no outage counts after a crash."""
+    """Whether one failure can keep another from being reported.
+
+    A checker may stop at its first anomaly, a node crashes only once, and an outage does not count after a crash.
+    """
     is_crash = other.is_alarm or find_checker(other.checker).finds == "crash"
     follows_crash = asked.is_alarm or find_checker(asked.checker).finds in ("crash", "outage")
     return other.checker == asked.checker or (is_crash and follows_crash)

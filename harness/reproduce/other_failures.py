@@ -1,6 +1,6 @@
-"""Saves the failed runs that are made to shrink or to repeat a failure, so that another failure in them is not lost.
+"""Saves the attempts that show another failure than the one that is being shrunk or repeated, so that it is not lost.
 
-They lie in a folder within the original run, where a campaign finds them.
+They are saved in a folder within the original run, where a campaign finds them.
 """
 
 from __future__ import annotations

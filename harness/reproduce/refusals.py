@@ -1,4 +1,4 @@
-"""Tells a build that refuses operations during a fault from one that does not serve them at all.
+"""Distinguishes a build that refuses operations during a fault from one that does not serve them at all.
 
 A bug may be that a node without a majority accepts a write. The shrunk run then has little more than this write. A correct
 build refuses it, so the run seems to test nothing. A control run decides: the same seed and operations, without the faults.
@@ -20,7 +20,7 @@ from sunder.workloads.keys import list_keys
 
 
 def find_refusal(result: Result) -> Operation | None:
-    """Returns an operation that a fault has held up, if such operations may explain why a run has tested too little."""
+    """Returns an operation that a fault has blocked, if such operations may be the reason why a run has no verdict."""
     history, excuses = result.history, Excuses(result.history)
     scheduled, refused = _list_scheduled(history), _find_refused(history)
     if any(is_write(op) and op.index in refused and is_calm(excuses, op) for op in scheduled):
@@ -28,7 +28,7 @@ def find_refusal(result: Result) -> Operation | None:
     late = [op for op in history.client if op.index > history.phases.get("heal", NEVER)]
     if {op.f for op in late} != {op.f for op in late if _is_served(op)} or lacks_more_than_successes(history):
         return None
-    if not _find_starved(result) or (had_nothing_to_lose(result, "power") and not _has_written(history)):
+    if not _find_unproved(result) or (had_nothing_to_lose(result, "power") and not _has_written(history)):
         return None
     ends = [end for _, end in fault_windows(history)]
     held = (op for op in scheduled if op.index in refused or any(op.index < end < op.end for end in ends))
@@ -48,13 +48,13 @@ def explain_failed_control(result: Result, control: Result) -> str:
 
 
 def borrow_proofs(result: Result, control: Result) -> Result:
-    """Returns the result with the control's proofs for the obligations that only lack successful operations."""
-    starved = _find_starved(result)
-    met = {o.name: o for o in control.obligations if o.name in starved and o.status is Status.MET}
+    """Returns the result, with the control run's proof for each obligation that is open only for lack of successful operations."""
+    unproved = _find_unproved(result)
+    met = {o.name: o for o in control.obligations if o.name in unproved and o.status is Status.MET}
     return replace(result, obligations=tuple(met.get(each.name, each) for each in result.obligations))
 
 
-def _find_starved(result: Result) -> set[str]:
+def _find_unproved(result: Result) -> set[str]:
     """Returns the open obligations that only lack successful operations."""
     unproved = {o.name: find_checker(o.checker) for o in result.obligations if o.status is Status.OPEN}
     if _has_written(result.history):  # a checker may lack a verdict because it cannot rule out a loss

@@ -1,8 +1,8 @@
 """Replays a saved run: makes one or more attempts, and compares their failures with the original ones.
 
 An attempt is an ordinary run of a `Test` that has a schedule. In simulated time, that repeats the original exactly.
-In lockstep, the first attempt still runs from the seed: only then does `--fail-fast` stop it at the same event. But another
-build may offer other failpoints, and only the schedule says which ones were hit.
+In lockstep, the first attempt runs from the seed instead, because only then does `--fail-fast` stop it at the same event.
+But on another build, the seed may choose other failpoints. So if that attempt differs, the schedule runs too.
 """
 
 from collections.abc import Iterable, Iterator
@@ -132,7 +132,7 @@ def _note_differences(first: Result, replay: Replay) -> None:
     if settings.options != source.settings.options and not source.settings.withheld:
         must_be_equal = False
     if settings.fail_fast and replay.world.simulated:
-        must_be_equal = False  # a schedule lacks the probes for the judge
+        must_be_equal = False  # the original run made extra reads for --fail-fast, which its schedule lacks
     if source.environment.get("interrupted"):
         must_be_equal = False  # the replay goes on to its end
     if must_be_equal and not _is_identical(first, source) and _reproduces(first, replay):
@@ -142,7 +142,7 @@ def _note_differences(first: Result, replay: Replay) -> None:
 
 
 def _is_identical(result: Result, source: Input) -> bool:
-    """Whether an attempt has the original history. One that was judged live is not in memory, so its trace decides."""
+    """Whether an attempt has the original history. A history in windows is not in memory, so the trace hash decides."""
     if source.journal is not None:
         return result.recorded.journal == source.journal
     return bool(result.recorded.trace) and result.recorded.trace == source.environment.get("trace")
@@ -154,7 +154,7 @@ def has_same_anomaly(result: Result, source: Input) -> bool:
 
 
 def _reproduces(result: Result, replay: Replay) -> bool:
-    """Whether an attempt has the original verdict, and the failure that the original run stands for.
+    """Whether an attempt has the original verdict, and the original run's main failure.
 
     In another world, any of its failures counts, because some checkers see more in one world than in another.
     """
@@ -168,7 +168,7 @@ def _reproduces(result: Result, replay: Replay) -> bool:
 
 
 def list_shown(result: Result, system: str, wanted: Iterable[Failure]) -> tuple[Failure, ...]:
-    """Returns the failures of an attempt, with those marks of the wanted failures that its logs have."""
+    """Returns the failures of an attempt. Each gets the marks (identifying log lines) of `wanted` that its logs have."""
     marks = [mark for each in wanted for mark in each.marks]
     return unusual.add_marks(list_failures(system, result.checks), result.recorded.logs, marks)
 

@@ -1,7 +1,7 @@
 """Compares builds by how often they show a failure, and keeps their attempts in the failure's run folder.
 
-A seed belongs to one build: after a change, it may give another run. So builds are compared with new seeds. The original
-seed was chosen because it fails, and counts for no rate. But if it fails again, the build still has the bug. The same
+After any change of the code, the same seed may give another run. So builds are compared with new seeds. The original
+seed was chosen because it fails, so it would distort a rate. But if it fails again, the build still has the bug. The same
 holds for variations (variations.py).
 
 `sunder fixed`, the search for a commit, the check of a pull request and emitted tests all use a `Series`.
@@ -46,13 +46,13 @@ UNSEEN_MAX = 20
 """A comparison gives up if the build with the bug has not shown it in this many attempts."""
 
 ALIKE_FAILURES_MIN = 3
-"""In fewer than UNSEEN_MAX attempts, it takes this many failures to say that a build is no better than another one."""
+"""Before UNSEEN_MAX attempts, a build must fail this often to count as no better than another one."""
 
 FREQUENT = Rate(4, 10)
 """If the schedule fails less often than this, new runs may be a better measure."""
 
 TEST_ATTEMPTS, TEST_ATTEMPTS_MAX = 10, 20
-"""How many attempts a regression test makes if the rate of its failure is unknown, and if the failure is rare."""
+"""A regression test makes TEST_ATTEMPTS if the rate of its failure is unknown, and TEST_ATTEMPTS_MAX if it is rare."""
 
 Make = Callable[[Sequence[AttemptId]], Generator[Attempt]]
 """Makes the attempts with these ids. It ends early if the time is up."""
@@ -82,8 +82,8 @@ class Series:
     attempts: dict[AttemptId, Attempt] = field(default_factory=dict[AttemptId, Attempt])
     world: str = ""
     """The world of the attempts, if the user has chosen one."""
-    needs: frozenset[str] = frozenset()
-    """What the failure may need. An attempt without the failure has no verdict unless it has tested all of this."""
+    required: frozenset[str] = frozenset()
+    """What every failing attempt has `tested`. An attempt without the failure is void unless it has tested all of this too."""
     ignored: Collection[str] = ()
     """The fingerprints or symptoms of other bugs. An attempt that shows only these has no verdict."""
     passes_despite: Callable[[Attempt], bool] = lambda attempt: False
@@ -118,7 +118,7 @@ class Series:
     def rate(self, times: int = CHECKPOINTS[-1]) -> Rate:
         """Sums up those of the first `times` attempts with new seeds that have been made."""
         counted = {*list_new_seeds(times)}
-        counts = Counter(each.outcome for each in self._apply_needs() if each.id in counted)
+        counts = Counter(each.outcome for each in self._apply_required() if each.id in counted)
         return Rate(counts["failed"], counts.total(), counts["unknown"] + counts["error"])
 
     def measure_at(self, times: int) -> Rate | None:
@@ -128,7 +128,7 @@ class Series:
         return rate if rate.times == times or self.make is None else None
 
     def shows(self, times: int, *also: Outcome) -> bool | None:
-        """Whether one of `times` attempts fails. None if most of them say nothing, or cannot be made."""
+        """Whether one of `times` attempts fails. None if most of them have no verdict, or cannot be made."""
         self.extend(list_new_seeds(times), "failed", *also)
         if self.find("failed", *also):
             return True
@@ -145,7 +145,7 @@ class Series:
         return None
 
     def passes(self, before: Rate) -> bool | None:
-        """The regression test: whether no attempt fails in any way. None if too many attempts say nothing.
+        """The regression test: whether no attempt fails in any way. None if too many attempts have no verdict.
 
         `before` is the rate on a build with the bug, which decides how many attempts are needed.
         """
@@ -176,8 +176,12 @@ class Series:
         return self._select("in new runs", lambda number: list_new_runs(2 * number)[number - 1], until)
 
     def select_branches(self, pinned_ns: int, *until: Outcome) -> Series:
-        """Returns a series whose attempts keep the choices of the failure until this time, and draw all later ones anew."""
-        name = f"with other seeds from {pinned_ns // MS / 1e3:g} s on" if pinned_ns >= MS else "without pins"
+        """Returns a series whose attempts keep the failure's random choices until this time, and then use a new seed."""
+        name = (
+            f"with other seeds from {pinned_ns // MS / 1e3:g} s on"
+            if pinned_ns >= MS
+            else "with all random choices new"
+        )
         return self._select(name, lambda number: Branch(number, pinned_ns // MS), until)
 
     def _select(self, name: str, choose: Callable[[int], AttemptId], until: Sequence[Outcome]) -> Series:
@@ -204,12 +208,12 @@ class Series:
 
     @property
     def pinned_ns(self) -> int:
-        """Until when the attempts so far have had pinned choices."""
+        """The time up to which the attempts so far had pinned random choices."""
         return max((each.pinned_ns for each in self.attempts.values()), default=0)
 
     def find_void(self) -> Attempt | None:
         """Returns the first attempt without a verdict. Skips the variations with other pauses, whose faults often miss."""
-        for each in self._apply_needs():
+        for each in self._apply_required():
             has_other_pauses = isinstance(each.id, Variation) and not each.id.is_new_run
             if each.outcome == "error" or (each.outcome == "unknown" and not has_other_pauses):
                 return each
@@ -222,9 +226,9 @@ class Series:
             counts = f"no attempt gave a verdict; {problem}"
         return limits.printable(f"{limits.short(self.name, 200)}: {counts}")
 
-    def _apply_needs(self) -> Generator[Attempt]:
+    def _apply_required(self) -> Generator[Attempt]:
         for each in self.attempts.values():
-            missed = self.needs.difference(each.tested)
+            missed = self.required.difference(each.tested)
             if (
                 missed
                 and not isinstance(each.id, Variation)
@@ -235,11 +239,13 @@ class Series:
                 yield each
 
     def _is_broken(self) -> bool:
+        """Whether so many attempts had no verdict that further ones are pointless."""
         counts = Counter(each.outcome for each in self.attempts.values())
-        says_nothing = counts.keys() <= {"error", "unknown"}
-        return says_nothing and (counts["error"] >= CHECKPOINTS[0] or counts.total() >= CHECKPOINTS[1])
+        lacks_verdicts = counts.keys() <= {"error", "unknown"}
+        return lacks_verdicts and (counts["error"] >= CHECKPOINTS[0] or counts.total() >= CHECKPOINTS[1])
 
     def _add(self, attempt: Attempt) -> Attempt:
+        """Keeps an attempt. Its outcome is adjusted to the `failure` that counts, and to those that are `ignored`."""
         shown = attempt.failures
         undeclared = [each for each in shown if not each.is_named(self.ignored)]
         if self.failure and self.failure.is_among(shown):
@@ -276,9 +282,9 @@ class Series:
 def align(one: Series, other: Series, *until: Outcome) -> tuple[Series, Series]:
     """Returns the series in which to compare a build that may have the fix with the `other` one, which has the bug.
 
-    Pins make a failure frequent only on a build that follows its course. Any change of the timing would look like a fix.
-    So both builds keep the choices of the failure only until the first one leaves that course. A rare failure without
-    pins gains the same choices.
+    Pinned random choices make a failure frequent only on a build with the same timing. So any change of the timing would
+    look like a fix. Therefore, both builds keep the pins only up to the time at which the timing of `one` first differs.
+    A rare failure that has no pins gets them up to that time.
     """
     first = other.measure_at(CHECKPOINTS[0])
     if other.pinned_ns or (other.make and first and 2 * first.matched < first.times):
@@ -302,9 +308,9 @@ def is_rarer(
             break
         if times < times_min:
             continue
-        # In a long run, some faults always miss. Only those that took part in every failure may be needed.
+        # In a long run, some faults always have no effect. So require only what every failing attempt has tested.
         failures = [frozenset(each.tested) for each in other.attempts.values() if each.outcome == "failed"]
-        one.needs = other.needs = failures[0].intersection(*failures) if failures else frozenset()
+        one.required = other.required = failures[0].intersection(*failures) if failures else frozenset()
         low, high = one.rate(times), other.rate(times)
         if low.is_lower_than(high):
             return True
@@ -331,7 +337,7 @@ def make_key(*build: object) -> str:
 
 
 def _make_stamp(run: Path, world: str) -> str:
-    """Returns what marks the attempts that were made in this very folder, and in this world.
+    """Returns a value that identifies this very folder and this world. Saved attempts count only if they have it.
 
     No copy or archive can choose the inode of a file, or the time of its last change. So a stranger cannot forge a stamp.
     """
@@ -354,5 +360,5 @@ def read_series(run: Path, world: str) -> dict[str, Series]:
 
 
 def find_baseline(run: Path, world: str = "") -> Series | None:
-    """Returns the oldest saved series that shows the failure in a world. The best one would exaggerate its rate."""
+    """Returns the oldest saved series that shows the failure in a world. Choosing the highest rate would exaggerate it."""
     return next((each for each in read_series(run, world).values() if each.rate().matched), None)

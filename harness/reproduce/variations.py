@@ -24,7 +24,7 @@ from sunder.nemeses.pacing import change_gaps
 from sunder.nemeses.schedule import Schedule, reseeded
 
 COUNT = 30
-"""How many variations a build must survive, unless the user chooses."""
+"""How many variations a build must pass by default."""
 
 FACTORS = (0.001, 0.01, 0.1, 0.5, 1, 1, 1, 2, 4)
 """Each pause is multiplied by one of these. On average, the schedule keeps its length."""

@@ -134,7 +134,7 @@ def fixed(
     repository = _find_repository(command) if command else project and projects.find_repository(project)
     if source.folder is None or not (failures := source.list_failures()):
         raise UsageError(
-            f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
+            f"{source.name} is not a saved failure: give the folder or the capsule of an invalid run"
         )
     asked = next((each for each in failures if not each.is_named(ignore)), failures[0])
     with ExitStack() as stack:
@@ -188,9 +188,9 @@ def fixed(
 def _list_gone(
     builds: Builds, after: str | None, new: Series, failures: Sequence[Failure], ignore: Sequence[str]
 ) -> list[Failure]:
-    """Returns the fixed failure, and those that have gone with it. `failures` are those of the compared run.
+    """Returns the fixed failure, and the others that have disappeared with it. `failures` are those of the compared run.
 
-    A small run lacks most other failures of its campaign's jobs. So one such job is repeated for each of them.
+    The jobs of a campaign may show further failures, which shrinking has removed. For each, one such job is repeated.
     """
     repeater, shown = (
         builds.repeater,
@@ -285,7 +285,7 @@ class Builds:
     stack: ExitStack
     resumes: bool
     clones: dict[str, Checkout] = field(default_factory=dict[str, Checkout])
-    """One for each commit, so that neither is built anew at each turn."""
+    """A checkout for each commit, so that switching between the builds does not rebuild them."""
 
     def open(self, name: str | None) -> Series:
         """Returns the series of a BUILD, or of the files as they are now. Raises UsageError if there is no such build."""

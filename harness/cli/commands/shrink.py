@@ -119,7 +119,7 @@ def conclude(
     if shrunk.is_rare:
         screen.prose(
             "    the failure stays rare: only its own seed is known to show it. Shrink the new run with a longer --budget, "
-            "to find the choices that it needs"
+            "to find the random choices that cause it"
         )
     saved.note_problems()
     step = saved.command
@@ -157,7 +157,7 @@ def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) ->
     bytes_max = make_test(settings, shrunk.schedule).value_bytes_max
     for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
         screen.prose(
-            f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}{_note_size(event, bytes_max)}"
+            f"    {event.time / 1e9:7.3f} s  {describe_event(event, shrunk.schedule)}{_note_size(event, bytes_max)}"
         )
         if id(event) in instead:
             screen.prose(f"{'':15}without it {instead[id(event)]}")
@@ -169,7 +169,7 @@ def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) ->
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     if pins := shrunk.schedule.pins:
         screen.prose(
-            "    new seeds have missed the failure twice, so attempts keep these choices of its seed:"
+            "    other seeds often miss the failure, so the schedule keeps these random choices of the failing run:"
         )
         for line in pins.describe():
             screen.prose(f"{'':8}{line}")
@@ -185,7 +185,7 @@ def _note_size(event: TimedOp | TimedFault, bytes_max: int) -> str:
     return f" (as {len(written):,} bytes)" if isinstance(written, str) else ""
 
 
-def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:
+def describe_event(event: TimedOp | TimedFault, schedule: Schedule) -> str:
     """Describes an operation or fault of a schedule in words."""
     if isinstance(event, TimedOp):
         node = f" of {schedule.nodes[event.thread % len(schedule.nodes)]}" if schedule.nodes else ""

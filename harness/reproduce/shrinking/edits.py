@@ -24,7 +24,7 @@ def in_order(schedule: Schedule) -> list[pacing.Event]:
 
 def without(schedule: Schedule, gone: Iterable[pacing.Event]) -> Schedule:
     def identify(event: pacing.Event) -> bytes:
-        return encode(replace(event, after=()))  # earlier removals may have changed that
+        return encode(replace(event, after=()))  # earlier removals may have changed what it waits for
 
     ids = {*map(identify, gone)}
     left = replace(
@@ -44,7 +44,7 @@ def cut(schedule: Schedule, end_ns: int, begin_ns: int = 0) -> Schedule:
 
 
 def remove_last_settle(schedule: Schedule) -> Schedule:
-    """Ends the schedule where its last round would settle. The end of a run examines the cluster anyway."""
+    """Ends the schedule before the checks of its last round. The end of a run checks the cluster anyway."""
     match in_order(schedule)[-1:]:
         case [TimedFault(fault=Settle()) as last]:
             return replace(without(schedule, [last]), end=last.time)

@@ -29,7 +29,8 @@ SINGLE_FAULTS_MAX = 3
 """How many faults to try alone."""
 
 TAILS, STARTS = (1, 2, 3, 4, 6, 9, 14, 22), 4
-"""A tail begins so many faults before the harm. Each turn tries so many starts."""
+"""A tail is the end of a schedule. TAILS says how many faults before the damage it may begin, and STARTS how many
+different start times each sweep tries."""
 
 BURST_NS = 50_000_000
 """A tail also has the operations of this time before its first fault."""
@@ -69,12 +70,12 @@ def list_excerpts(test: Test, schedule: Schedule, history: History, anomaly: Ano
 
 
 def list_tails(
-    test: Test, schedule: Schedule, anomaly: Anomaly | None, turn: int, *, is_hang: bool = False
+    test: Test, schedule: Schedule, anomaly: Anomaly | None, sweep: int, *, is_hang: bool = False
 ) -> Iterator[Schedule]:
-    """Yields ends of a schedule, each from one of its last faults on. The leader then becomes the first leader.
+    """Yields ends of a schedule, each from one of its last faults on. Nodes swap roles, so that the same one leads.
 
-    A tail keeps its random numbers. But the nodes' own timers may be in another phase, so it tries several starts.
-    Nobody knows how long a tail must be, so each length gets about the same time (Luby et al. 1993).
+    A tail keeps its random numbers. But the nodes' own timers may be in another phase, so it gets several start times.
+    The right length is unknown, so each length gets about the same time (Luby et al. 1993).
     """
     witness = [o.time for o in schedule.ops if anomaly and o.order in anomaly.proof]
     if anomaly and len(witness) < len(anomaly.proof):  # the final reads show it
@@ -83,13 +84,13 @@ def list_tails(
     spans = [*_find_spans(schedule.faults)]
     latest = [each for each in spans if each.injection.time <= harm_ns][:0:-1]
     rests = [_begin_with(first, spans, schedule) for count, first in enumerate(latest, 1) if count in TAILS]
-    # A short run first loses its operations. That is more likely to work, and makes its tails cheaper.
-    # But a hang needs no particular operations, and each of its attempts is long.
-    is_due = bool(turn) or is_hang
+    # The first sweep tries only tails that are much cheaper than the whole run, because removing operations works more often.
+    # A hang is the exception: it needs no particular operations, and each of its attempts is long.
+    is_due = bool(sweep) or is_hang
     rests = [each for each in rests if is_due or 3 * _estimate_cost(each) <= _estimate_cost(schedule)]
     tries = product(range(STARTS), rests)
     for start, rest in sorted(tries, key=lambda each: (1 + each[0]) * _estimate_cost(each[1])):
-        lead_ns = Draws(turn).below(test.election_ns, "lead", start)
+        lead_ns = Draws(sweep).below(test.election_ns, "lead", start)
         ticks = moment(max(0, min(each.time for each in rest.events) - lead_ns))
         tail = replace(
             edits.cut(rest, NEVER, ticks << MOMENT_BITS), skipped_ticks=schedule.skipped_ticks + ticks
@@ -99,7 +100,7 @@ def list_tails(
 
 
 def _begin_with(first: _Span, spans: Sequence[_Span], schedule: Schedule) -> Schedule:
-    """Removes the faults before this one with their heals, and the operations before its burst."""
+    """Removes the faults before this one with their heals, and the operations more than BURST_NS before it."""
     begin_ns = first.injection.time
     needed = [heal for each in spans if each.injection.time >= begin_ns for heal in each.heals]
     heals = [heal for each in spans if each.injection.time < begin_ns for heal in each.heals]
@@ -135,7 +136,7 @@ def _rename(schedule: Schedule, names: Mapping[str, str]) -> Schedule:
 
 
 def _can_swap_roles(test: Test) -> bool:
-    """Nodes cannot if each has other keys, or if some are spare."""
+    """Whether all nodes are interchangeable. They are not if each has other keys, or if some are spares."""
     return Replication.of(test.database).replicas is None and "membership" not in test.families
 
 
@@ -146,6 +147,8 @@ def group_faults(schedule: Schedule) -> list[tuple[TimedFault, ...]]:
 
 @dataclass
 class _Run:
+    """A failed run, from which excerpts are cut."""
+
     test: Test
     schedule: Schedule
     played: Mapping[int, Operation]
@@ -163,7 +166,7 @@ class _Run:
 
     def choose_faults(self) -> list[list[_Span]]:
         """Returns the sets of faults to try: the likeliest alone, all that were near, others alone, and none."""
-        # The last operation reveals the harm. Mostly, the one before it has suffered it.
+        # The last operation of the witness reveals the damage. Mostly, the one before it was the victim.
         harmed = self.witness[-1] if self.needs_final_reads else self.witness[-2:][0]
         settles = (f.time for f in self.schedule.faults if isinstance(f.fault, Settle))
         round_end_ns = min((self.end_ns, *(ns for ns in settles if ns > harmed.time)))
@@ -234,7 +237,7 @@ class _Run:
     def _assign_threads(self, spans: Sequence[_Span], nodes: Mapping[str, str]) -> dict[int, int]:
         """Gives each operation a thread that follows the leader, or that stays on the node which it needs.
 
-        Operations share a thread if they shared a connection. Otherwise, they should not: clients cling to their leader.
+        Operations share a thread if they shared a connection. Otherwise, they should not, because a client stays with its leader.
         """
         names, free = self.schedule.nodes, [*range(self.schedule.concurrency)]
         connections = {
@@ -279,7 +282,7 @@ def _find_spans(faults: Sequence[TimedFault]) -> Iterator[_Span]:
 
 
 def _find_heals(fault: Disruption, later: Sequence[TimedFault]) -> Iterator[TimedFault]:
-    """Yields the recorded heals. Makes one up if the end of the round or another fault has ended this fault."""
+    """Yields the recorded heals. Invents one if the end of the round or another fault has ended this fault."""
     broken = {*nodes_in(fault)}
     for step in later:
         other = step.fault

@@ -14,6 +14,7 @@ END_NS = 4_000_000_000
 """The maximum time between the last event of a guess and its final reads."""
 
 HEALED_NS = 1_000_000_000
+"""If no round ends after the witness, a guess ends this long after it."""
 
 CONCURRENT_NS = 100_000_000
 """Two operations count as concurrent if they start within this time of each other."""
@@ -57,7 +58,7 @@ class Guesses:
         return [f for f in self.schedule.faults if f.time <= self.last_ns or self.needs_final_reads]
 
     def _list_single_faults(self) -> list[list[TimedFault]]:
-        """Returns the two faults before the end of the witness, and the next one. A rollback cannot stand alone."""
+        """Returns the last two faults before the witness ends, and the next one. Skips rollbacks, which need a snapshot."""
         alone = [
             f
             for f in self._list_faults()
@@ -83,7 +84,7 @@ class Guesses:
 
 
 def select_rounds(schedule: Schedule, anomaly: Anomaly) -> Iterator[Schedule]:
-    """Yields the rounds of the witness, and then these with ever more earlier ones."""
+    """Yields the rounds of the witness: first alone, and then with more and more earlier rounds."""
     if not anomaly.witness:
         return
     ends = [each.time for each in schedule.faults if isinstance(each.fault, Settle)]
@@ -95,7 +96,7 @@ def select_rounds(schedule: Schedule, anomaly: Anomaly) -> Iterator[Schedule]:
     end_ns = min((end for end in ends if end >= last_ns), default=last_ns + HEALED_NS)
     begins = [end for end in reversed(ends) if end < first_ns]
     spans = [(begin_ns, end_ns) for begin_ns in (*begins[:1], *begins[2:3], 0)]
-    # Often, the harm is done in the first round of the witness, and only the last read proves it.
+    # Often, the damage is done in the first round of the witness, and only the last read proves it.
     # Without the earlier rounds, another node may lead. So try that round with them too.
     first = [(begin_ns, end) for end in ends if first_ns <= end < end_ns for begin_ns in (spans[0][0], 0)][:2]
     for begin_ns, end_ns in dict.fromkeys((*first, *spans)):

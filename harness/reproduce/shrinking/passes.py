@@ -39,10 +39,10 @@ from sunder.nemeses.fault import FAULTS
 from sunder.nemeses.schedule import Schedule
 
 GAIN_MIN = 10
-"""A guess must remove this many events."""
+"""A guess is worth an attempt only if it removes at least this many events."""
 
 NEEDED_UNITS, UNLIKELY = 3, 0.1
-"""How many operations or faults a failure is expected to need, and the weight of one that is unlikely to be among them."""
+"""A failure is expected to need about NEEDED_UNITS events. UNLIKELY is the weight of an event that is probably not one of them."""
 
 T = TypeVar("T")
 
@@ -51,13 +51,17 @@ T = TypeVar("T")
 
 
 def guess_later_start(s: Shrinker) -> None:
+    """Tries only the end of the schedule, from one of its last faults on."""
     if s.oracle.world.pacing.records_timing:
         anomaly, is_hang = s.witness and s.witness.anomaly, s.question.has_short_waits
         _guess(s, excerpts.list_tails(s.test, end_with_witness(s), anomaly, s.sweep, is_hang=is_hang))
 
 
 def cut_after_witness(s: Shrinker) -> None:
-    """This hardly ever loses the failure in a world that repeats exactly. In others, guesses are a cheaper start."""
+    """Removes the events after the witness, in a deterministic world. There, that hardly ever loses the failure.
+
+    In other worlds, the guesses are a cheaper start.
+    """
     if s.oracle.world.deterministic and s.witness:
         s.consider(end_with_witness(s), "without the later events")
 
@@ -69,16 +73,18 @@ def end_with_witness(s: Shrinker) -> Schedule:
     cut, key, checker = edits.cut(s.best, end_ns), s.failure[2], find_checker(s.failure[0])
     if not s.oracle.world.pacing.records_timing:
         return cut
-    if end_ns <= s.witness.heal_ns:  # but only the final reads tell a lost write from a stale read
+    if end_ns <= s.witness.heal_ns:
+        # The run can stop at its anomaly, unless that is a lost write: only the final reads tell it from a stale read.
         return replace(
             cut, fails_fast=can_judge_early(checker, s.failure[1]) and not s.question.wanted.is_loss
         )
-    # If the cluster does not recover, each examination and each final read takes long.
+    # If the cluster does not recover, each check after a round and each final read takes long. So make few of them.
     cut = edits.remove_last_settle(cut)
     return replace(cut, keys=(key,)) if isinstance(key, str) and any(o.key == key for o in cut.ops) else cut
 
 
 def guess_witness(s: Shrinker) -> None:
+    """Tries only the operations of the witness, with the faults near them."""
     if s.witness:
         anomaly = s.witness.anomaly
         moved = excerpts.list_excerpts(s.test, s.best, s.witness.history, anomaly)
@@ -86,6 +92,7 @@ def guess_witness(s: Shrinker) -> None:
 
 
 def guess_neighbours(s: Shrinker) -> None:
+    """Tries the witness together with the other operations on its key, or of its time."""
     if s.witness:
         _guess(s, Guesses(s.best, s.witness.anomaly).of_neighbours())
 
@@ -93,22 +100,27 @@ def guess_neighbours(s: Shrinker) -> None:
 def _guess(s: Shrinker, guesses: Iterable[Schedule]) -> None:
     small = (each for each in guesses if len(each.events) + GAIN_MIN <= len(s.best.events))
     distinct = {repr(each): each for each in small}.values()
-    any(s.consider(each, f"only {len(each.events)}", is_guess=True) for each in distinct)
+    any(s.consider(each, f"only {len(each.events)} of them", is_guess=True) for each in distinct)
 
 
 def keep_rounds(s: Shrinker) -> None:
+    """Tries only the rounds of the witness, as long as no schedule has failed again."""
     if s.found is None and s.witness:
         any(s.consider(each, "fewer rounds") for each in select_rounds(s.best, s.witness.anomaly))
 
 
 def keep_all(s: Shrinker) -> None:
+    """Tries the whole schedule, as long as no smaller one has failed again."""
     s.consider(s.best, "all of them")
 
 
 def cut_by_halves(s: Shrinker) -> None:
-    """The harm may come long before its proof. Halves the events after the witness, until the failure is lost."""
+    """Removes the later half of the events after the witness, again and again, until the failure disappears.
+
+    The final reads may prove a damage that was done long before them.
+    """
     if s.oracle.world.pacing.records_timing and not s.question.wanted.is_loss:
-        return  # attempts are dear there, and other harm is mostly recent
+        return  # attempts are slow there, and a failure other than lost data mostly has a recent cause
     proof = s.found.proof if s.found else {}
     later = [*takewhile(lambda each: each.order not in proof, reversed(edits.in_order(s.best)))]
     while len(later) >= GAIN_MIN and s.remove(later[: len(later) // 2], "the later events"):
@@ -116,10 +128,13 @@ def cut_by_halves(s: Shrinker) -> None:
 
 
 def end_sooner(s: Shrinker) -> None:
-    s.consider(edits.remove_last_settle(s.best), "without the last examination")
+    """Shortens the time after the last event."""
+    s.consider(edits.remove_last_settle(s.best), "without the checks of the last round")
     end, last = s.best.end, max((e.time for e in s.best.events), default=0)
     times = (last, last + (end - last) // 4, last + (end - last) // 2)
-    if s.question.tries_other_seeds or end - last > end // 10:  # a small gain can wait
+    if (
+        s.question.tries_other_seeds or end - last > end // 10
+    ):  # a small gain is tried only in the last sweeps
         any(s.consider(replace(s.best, end=each), "an earlier end") for each in times)
 
 
@@ -138,7 +153,10 @@ def remove_other_keys(s: Shrinker) -> None:
 
 
 def remove_other_failures(s: Shrinker) -> None:
-    """A frequent bug shows in every long run. A campaign cannot tell a crash from it until it is gone."""
+    """Removes whole kinds of operations while the run also fails another checker.
+
+    A frequent bug shows in every long run. A campaign can tell a crash from that bug only in a run that lacks it.
+    """
     for kind in sorted({each.f for each in s.best.ops}):
         if (
             s.found
@@ -149,7 +167,10 @@ def remove_other_failures(s: Shrinker) -> None:
 
 
 def remove_operations(s: Shrinker) -> None:
-    """A read is needed less often than a write. Of similar operations between two steps, the first or last mostly suffices."""
+    """Removes operations, the least promising ones first.
+
+    A read is needed less often than a write. Of similar operations between two faults, the first or last mostly suffices.
+    """
     assert s.found is not None
     ops = [o for o in s.best.ops if o.order not in s.found.proof]
     times, refused = sorted(each.time for each in s.best.faults), s.found.list_refused()
@@ -162,10 +183,12 @@ def remove_operations(s: Shrinker) -> None:
 
 
 def remove_faults(s: Shrinker) -> None:
+    """Removes faults together with their heals."""
     remove_most(excerpts.group_faults(s.best), lambda gone: s.remove(chain(*gone), "some faults"))
 
 
 def remove_steps(s: Shrinker) -> None:
+    """Removes single faults and single heals."""
     remove_most(s.best.faults, lambda gone: s.remove(gone, "some steps"))
 
 
@@ -194,7 +217,8 @@ def remove_most(
 ) -> None:
     """Probabilistic delta debugging (Wang et al. 2021): always tries to drop the units with the highest expected gain.
 
-    Each unit has a chance to be needed, at first in proportion to its weight. A miss raises the chances of its units.
+    Each unit has a probability of being needed, at first in proportion to its weight. If the failure disappears without
+    some units, their probabilities rise. `drop` tries to remove units, and returns whether the failure has stayed.
     """
     weights = weights or [1] * len(units)
     scale = NEEDED_UNITS / max(sum(weights), 2 * NEEDED_UNITS)
@@ -210,7 +234,7 @@ def remove_most(
                 del chances[each]
 
 
-# What the failure needs
+# Conditions: kinds of faults, settings, and the size of the cluster
 
 
 def simplify_conditions(s: Shrinker) -> None:
@@ -224,7 +248,7 @@ def simplify_conditions(s: Shrinker) -> None:
     refused = list_refused_faults(DATABASES[s.settings.system])
     for name in list_faults(s.best):
         any(replace_kind(name, each) for each in MILDER.get(name, ()) if FAULTS[each].family not in refused)
-    replace_kind("kill", "power-loss")  # it is simpler only beside a power loss
+    replace_kind("kill", "power-loss")  # one kind fewer, if the schedule has a power loss anyway
     if risks_first_files(s.settings, s.best):
         synced = replace(s.best, config={**s.best.config, "synced_start": True})
         if not s.consider(synced, "a synced start", replace(s.settings, synced_start=True)):
@@ -248,7 +272,10 @@ def _reset_settings(s: Shrinker, names: Sequence[str]) -> None:
 
 
 def remove_nodes(s: Shrinker) -> None:
-    """Moves to the smallest cluster that the seed may choose. If keys are spread over the nodes, that is another test."""
+    """Tries the smaller cluster sizes that a campaign may choose.
+
+    Skips a database that spreads its keys over the nodes, because fewer nodes would make it another test.
+    """
     if Replication.of((test := s.test).database).replicas is not None:
         return
     families = tuple(name for name in s.settings.nemesis if name in families_in(s.best.faults))
@@ -264,7 +291,7 @@ def remove_nodes(s: Shrinker) -> None:
 Pass = Callable[[Shrinker], None]
 
 GUESSES = guess_witness, guess_neighbours, remove_other_keys
-"""These pay for shallow bugs, and on real nodes. One that gains nothing gets no further turn."""
+"""The passes that save many attempts for a simple bug, and on real nodes. If one gains nothing, it does not run again."""
 
 OPENING: dict[Pass, float] = {
     guess_later_start: 0.6,
@@ -284,5 +311,5 @@ REDUCING: dict[Pass, float] = {
     remove_nodes: 0.3,
 }
 POLISHING: dict[Pass, float] = {remove_steps: 0.4, shorten_pauses: 0.3, simplify_events: 0.3}
-"""All passes in their order, each with its share of the remaining time. The second list needs a schedule that has failed.
-The third one waits until the others hardly remove any more events."""
+"""All passes in their order, each with its share of the remaining time. REDUCING runs only after a schedule has failed
+again. POLISHING waits until the other passes remove hardly any more events."""

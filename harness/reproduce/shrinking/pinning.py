@@ -1,4 +1,7 @@
-"""Makes a rare failure frequent: finds the few random choices that it needs, and pins them (nemeses/pins.py)."""
+"""Makes a rare failure frequent: finds the few random choices that cause it, and pins them (nemeses/pins.py).
+
+A pinned choice keeps its value from the failing run, while a new seed decides all other choices.
+"""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -11,12 +14,12 @@ from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.nemeses.pins import CLIENTS, Choice, Pins
 
 STREAK = 3
-"""A failure is frequent if this many attempts in a row show it. Without pins, it may miss once in between."""
+"""A failure is frequent if this many attempts in a row show it. Without pins, one attempt in between may pass."""
 
 
 @dataclass
 class Pinner:
-    """Begins with all choices pinned, and frees ever more of them. So it may end at any time."""
+    """Begins with all choices pinned, and unpins more and more of them. So its result is valid whenever it stops."""
 
     s: Shrinker
     is_rare: bool = False
@@ -28,22 +31,22 @@ class Pinner:
         if self._consider(None, "all choices"):
             return
         self.is_rare = True
-        # A choice mostly acts in one gap between two steps. The time just after a step is a gap of its own.
+        # The choices that matter mostly lie between two consecutive faults, or just after one. So cut the run there.
         steps = [ns for each in best.faults for ns in (each.time, each.time + self.s.test.election_ns // 4)]
         times = sorted({0, *steps, *(each.time for each in best.ops[-1:]), best.length_ns})
         bisect_left(times, True, key=lambda ns: self._change("the later choices", end_ns=ns))
-        if self._pins.end_ns == 0:  # it needs only the start
+        if self._pins.end_ns == 0:  # only the start of the cluster matters, which is always pinned
             return
-        self._free(self._pins.choices)
+        self._unpin(self._pins.choices)
         earlier = [ns for ns in reversed(times) if 0 < ns < self._pins.end_ns]
         bisect_left(earlier, True, key=lambda ns: self._change("the earlier choices", begin_ns=ns))
-        self._free([(kind, node) for kind, _ in self._pins.choices for node in (*best.nodes, CLIENTS)])
+        self._unpin([(kind, node) for kind, _ in self._pins.choices for node in (*best.nodes, CLIENTS)])
 
     @property
     def _pins(self) -> Pins:
         return self.s.best.pins or Pins()
 
-    def _free(self, choices: Sequence[Choice]) -> None:
+    def _unpin(self, choices: Sequence[Choice]) -> None:
         def drop(gone: Sequence[Choice]) -> bool:
             left = (each for each in choices if each not in gone and self._pins.has(*each))
             return self._change("some choices", choices=tuple(left))

@@ -237,7 +237,7 @@ def test_an_attempt_with_only_ignored_bugs_has_no_verdict_unless_it_shows_the_fa
 
 def test_a_series_names_its_first_attempt_without_a_verdict() -> None:
     series = build(".F", "?.")
-    series.needs = frozenset(["sync"])
+    series.required = frozenset(["sync"])
     for numbers, said in [
         (list_variations(2), "no attempt with a new seed has ended"),
         (
