@@ -145,6 +145,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """The limit for large values in the original run. It decides which text stands for each number."""
     trial_problem: str = ""
     """Why the original run had no larger values."""
+    trial_saw_damage: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether that was because a large value came back damaged. Saved only if true, so that older commits can read the file."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -216,7 +218,15 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             fails_fast=is_exact and healed == NEVER,
             value_bytes_max=read_value_limit(history),
             trial_problem=next((str(op.value) for op in history.select_observations(SHORT_VALUES)), ""),
+            trial_saw_damage=bool(describe_damaged_value(history)) or msgspec.UNSET,
         )
+
+
+def describe_damaged_value(history: History) -> str:
+    """Says how the database has damaged a large value that it had acknowledged before the run. Returns "" if it has not."""
+    return next(
+        (str(op.value) for op in history.select_observations(SHORT_VALUES) if op.meta.get("damaged")), ""
+    )
 
 
 def read_value_limit(history: History) -> int | None:

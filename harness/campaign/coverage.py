@@ -16,11 +16,10 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import ALL, SIZES, Settings
 from sunder.harness.config.variation import list_choices, list_families
-from sunder.harness.core.participants.value_limit import ACKNOWLEDGED
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.history import History
-from sunder.history.op import BACKUP, MAINTENANCE, SHORT_VALUES
+from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.schedule import read_value_limit
 from sunder.nemeses.target import LEADER
 
@@ -79,12 +78,6 @@ def _count_rare_settings(drawn: Settings, history: History) -> Iterator[tuple[st
         yield "a crash in the first start", sum(op.type == "ok" for op in history.first_crashes)
     if drawn.large_values:
         yield "large values", int(bool(read_value_limit(history)))
-
-
-def describe_damaged_value(history: History) -> str:
-    """Returns what the trial of large values has seen, if the database has damaged a value instead of refusing it."""
-    problems = (str(op.value) for op in history.select_observations(SHORT_VALUES))
-    return next((each for each in problems if ACKNOWLEDGED in each), "")
 
 
 def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> dict[str, int]:

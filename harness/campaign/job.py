@@ -41,7 +41,7 @@ from sunder.harness.results.tally import make_tally, read_measured_agreement
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
-from sunder.nemeses.schedule import Schedule
+from sunder.nemeses.schedule import Schedule, describe_damaged_value
 
 UNKNOWN = "unknown"
 """Takes the place of the checker in the reason why a job is unknown."""
@@ -155,7 +155,7 @@ class Job(Task, frozen=True, kw_only=True):
             proved=tuple(proved),
             gaps=gaps,
             unreached=coverage.explain_unreached_data(result.history),
-            damaged_value=coverage.describe_damaged_value(result.history),
+            damaged_value=describe_damaged_value(result.history),
             lines=lines,
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),

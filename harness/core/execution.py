@@ -36,7 +36,7 @@ from sunder.harness.judging.verdicts import HarnessError, Judged, judge
 from sunder.history.journal import read_journal, read_text
 from sunder.history.op import SHORT_VALUES
 from sunder.history.stream import has_operations
-from sunder.nemeses.schedule import read_value_limit
+from sunder.nemeses.schedule import describe_damaged_value, read_value_limit
 
 if TYPE_CHECKING:
     from sunder.harness.judging.judge_process import JudgeProcess
@@ -120,7 +120,10 @@ def _try_large_values(test: Test) -> Test:
     problems = [op.value for op in history.select_observations(SHORT_VALUES)]
     problems += [f"their trial ended with {each.strip().splitlines()[-1]}" for each in recorded.errors]
     return replace(
-        test, tried_bytes_max=read_value_limit(history) or 0, trial_problem=next(iter(problems), "")
+        test,
+        tried_bytes_max=read_value_limit(history) or 0,
+        trial_problem=next(iter(problems), ""),
+        trial_saw_damage=bool(describe_damaged_value(history)),
     )
 
 

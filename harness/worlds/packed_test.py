@@ -18,7 +18,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
 from sunder.nemeses.schedule import encode_schedule, load_schedule
 
-UNSAVED = "is_impatient", "tried_bytes_max", "trial_problem", "is_control_start"
+UNSAVED = "is_impatient", "tried_bytes_max", "trial_problem", "trial_saw_damage", "is_control_start"
 """The fields of a test that `make_test` cannot restore."""
 
 
@@ -31,6 +31,7 @@ class PackedTest(msgspec.Struct, frozen=True):
     is_impatient: bool
     tried_bytes_max: int | None
     trial_problem: str
+    trial_saw_damage: bool
     is_control_start: bool
 
     def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:

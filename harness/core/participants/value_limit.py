@@ -32,9 +32,6 @@ SIZES = tuple(1 << power for power in range(11, 19))
 MARGIN = 3
 """A run stays this many times below the largest size that has passed, because a request may carry two values and a key."""
 
-ACKNOWLEDGED = "the value was acknowledged, but came back"
-"""Begins the problem of a trial that a campaign's headline repeats."""
-
 
 class ValueLimit(Participant):
     """Records the limit of a run with large values. In the trial, it records each limit that has passed, and ends the run."""
@@ -47,9 +44,10 @@ class ValueLimit(Participant):
         session, test = self.session, self.session.test
         if not test.lacks_value_limit:
             session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
-            problem = test.trial_problem or (test.schedule.trial_problem if test.schedule else "")
-            if problem or not test.value_bytes_max:
-                session.recorder.observe(SHORT_VALUES, problem or "no size has passed their trial")
+            tried = test.schedule if test.schedule and not test.trial_problem else test
+            if tried.trial_problem or not test.value_bytes_max:
+                problem = tried.trial_problem or "no size has passed their trial"
+                self._record_problem(problem, is_damage=tried.trial_saw_damage is True)
             return
         session.stopping.set()
         parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]
@@ -59,9 +57,15 @@ class ValueLimit(Participant):
                 if problem := await trial.find_problem():
                     if trial.damage.startswith(large_values.CHANGED):
                         session.recorder.observe(VALUE_LIMIT, size)
-                    session.recorder.observe(SHORT_VALUES, f"a trial with {size:,} bytes failed: {problem}")
+                    self._record_problem(
+                        f"a trial with {size:,} bytes failed: {problem}", is_damage=bool(trial.damage)
+                    )
                     return
             session.recorder.observe(VALUE_LIMIT, size // MARGIN)
+
+    def _record_problem(self, problem: str, *, is_damage: bool) -> None:
+        meta: dict[str, Any] = {"damaged": True} if is_damage else {}
+        self.session.recorder.observe(SHORT_VALUES, problem, **meta)
 
 
 class _Trial:
@@ -89,7 +93,7 @@ class _Trial:
             for reader in first.saw if first and first.saw and is_repeatable else [node]:
                 if not await self._returns(reader, read, number):
                     return (
-                        f"{ACKNOWLEDGED} {self.damage}"
+                        f"the value was acknowledged, but came back {self.damage}"
                         if self.damage
                         else f"{reader} did not return the value"
                     )

@@ -162,6 +162,8 @@ class Test:
     """The limit for large values that the trial has found."""
     trial_problem: str = ""
     """Why the trial has ended before its largest size."""
+    trial_saw_damage: bool = False
+    """Whether that was because an acknowledged value came back damaged, and not because it was refused."""
     is_control_start: bool = False
     """Whether to start the cluster without the crashes in a first start, and then end the run."""
     name: str = ""

@@ -8,7 +8,7 @@ from commands import python
 
 from sunder.harness.judging.run_files import find_history
 from sunder.history.journal import read_journal
-from sunder.nemeses.schedule import read_value_limit
+from sunder.nemeses.schedule import describe_damaged_value, read_value_limit
 
 RUN = (
     "run --client tiny_store.py --world lockstep --nodes 1 --concurrency 2 --keys 8 --rate 100 --seed 1 --time 1s "
@@ -56,7 +56,8 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
     words = RUN.replace("--faults faults.yaml", "--nemesis none --large-values").replace("1s", "0.3s")
     done = python("-m", "sunder", *words.split(), at=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert read_value_limit(read_journal(find_history(tmp_path / "runs/latest"))) == limit
+    history = read_journal(find_history(tmp_path / "runs/latest"))
+    assert (read_value_limit(history), bool(describe_damaged_value(history))) == (limit, bool(limit))
     said = (
         "larger values, because a trial with 8,192 bytes failed: the value was acknowledged, but came back cut to 5,000"
         if limit
