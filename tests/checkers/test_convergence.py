@@ -403,7 +403,7 @@ def test_a_verdict_says_what_the_comparison_leaves_open() -> None:
     assert "all keys were empty" in check(compared(0, 1, empty=True)).not_judged
     assert not check(compared(0, 1)).not_judged
     assert not check(answers([])).not_judged
-    assert "differ on 1 of 1 keys" in judge("convergence", answers([1], [2]), guarantee=False).not_judged
+    assert "differ on 1 of 1 key " in judge("convergence", answers([1], [2]), guarantee=False).not_judged
     assert not judge("convergence", answers([], []), guarantee=False).not_judged
 
 

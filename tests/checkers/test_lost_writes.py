@@ -137,7 +137,7 @@ def test_a_plain_register_must_end_with_its_last_write(
 def test_a_lost_write_of_a_register_names_its_nodes_and_its_last_reader() -> None:
     [found] = judge_register(put(1), put(2, node="n1"), get(2), get(2), put(3), final(1, node="n2")).anomalies
     assert found.message.endswith(
-        "by n1, but is gone, and so are 1 later ones; the final reads through n2 return the older value 1"
+        "by n1, but is gone, and so is 1 later one; the final reads through n2 return the older value 1"
     )
     assert (sorted(found.proof), found.context) == ([0, 2, 10], (6,))
     assert judge_register(put(1), final()).reason.endswith(

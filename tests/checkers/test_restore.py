@@ -199,7 +199,7 @@ NO_CANARY = "nothing shows that the restore had an effect"
 @pytest.mark.parametrize(
     ("seen", "text"),
     [
-        (canary("saved", "saved"), "1 of 1 restores undid a write that came after the backup"),
+        (canary("saved", "saved"), "1 of 1 restore undid a write that came after the backup"),
         (canary("saved", "changed"), "the restore had no effect: n2 still returned what was written to c"),
         (canary("saved", "empty"), "the restore did not bring c back on n2"),
         (canary("saved", "saved", was_changed=False), NO_CANARY),

@@ -159,7 +159,7 @@ def test_the_number_of_clients_comes_from_the_header() -> None:
         (b'{"format":"sunder-schedule","version":1,"concurrency":0}', "choose 1 to 10000 clients"),
         (
             b'{"format":"sunder-schedule","version":1,"ops":[{"time":1,"thread":1,"f":"get"}]}',
-            "operation 0 is for thread 1, but there are 1",
+            "operation 0 is for thread 1, but the schedule has 1 thread",
         ),
         (
             b'{"format":"sunder-schedule","version":1,"ops":[{"time":-1,"thread":0,"f":"get"}]}',

@@ -607,7 +607,7 @@ def _prove_coverage(
     if 2 * (answered_pairs := sum(judged[pair] > 0 for pair in wanted)) < len(wanted):
         share = f"{answered_pairs} of {plural.count(len(wanted), 'pair')}"
         return mark_unmet(
-            "pairs", f"only {share} of operations both answered in a burst, so too little was tested"
+            "pairs", f"{share} of operations both answered in a burst, so too little was tested"
         )
     return mark_met(
         "pairs",

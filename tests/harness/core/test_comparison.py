@@ -124,7 +124,7 @@ def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
     assert (
         "must agree within 10 s of the last write, but agreed only after 14." in found["convergence"].reason
     )
-    assert "n2 still differed from the other nodes on 1 of 1 keys" in found["convergence"].reason
+    assert "n2 still differed from the other nodes on 1 of 1 key," in found["convergence"].reason
 
 
 def test_the_option_limits_a_database_that_guarantees_no_convergence() -> None:
@@ -143,7 +143,7 @@ def test_a_replica_that_never_catches_up_is_named_but_has_lost_no_write(follow_l
 def test_a_difference_that_nobody_has_excluded_is_said_but_not_judged() -> None:
     verdict = ended(behind_until(1e9), "no lost writes")["convergence"]
     assert not verdict.judged
-    assert "replicas differ on 1 of 1 keys" in verdict.not_judged
+    assert "replicas differ on 1 of 1 key " in verdict.not_judged
 
 
 def test_a_write_that_no_node_shows_is_lost_although_the_nodes_agree() -> None:

@@ -269,7 +269,7 @@ TIMEOUTS = "2 of 102 operations through n1 got no answer in time, while no fault
 LATENCIES = {
     "a rare node is fast": ("", [call(1, client=1)]),
     "a rare node is slow": (
-        "only 1 operations succeeded through n2, and one took 2.1 s",
+        "only 1 operation succeeded through n2, and one took 2.1 s",
         [call(1, client=1, takes=2.1)],
     ),
     "a rare node never answers": (

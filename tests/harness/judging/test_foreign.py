@@ -458,7 +458,7 @@ def test_every_history_in_a_folder_is_judged_once(tmp_path: Path) -> None:
         (str(run), "valid"),
     ]
     assert code == exits.INVALID
-    assert "skipped 1 files that contain no history" in err
+    assert "skipped 1 file that contains no history" in err
 
 
 def test_a_run_that_ended_before_its_first_operation_is_not_green(tmp_path: Path) -> None:

@@ -136,7 +136,7 @@ def test_links_in_the_folders_of_other_tools_are_not_followed(
     code, _, err = command(["check", "store"])
     said = " ".join(err.split())
     assert code == 254
-    assert "history.edn is a symbolic link" in said and "skipped 1 symbolic links" in said
+    assert "history.edn is a symbolic link" in said and "skipped 1 symbolic link;" in said
 
 
 CLIENT = """
