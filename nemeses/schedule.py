@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from sunder.history import limits
+from sunder.history import limits, plural
 from sunder.history.generator import (
     NEMESIS_THREAD,
     NEVER,
@@ -145,6 +145,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """The limit for large values in the original run. It decides which text stands for each number."""
     trial_problem: str = ""
     """Why the original run had no larger values."""
+    trial_saw_damage: bool | msgspec.UnsetType = msgspec.UNSET
+    """Whether that was because a large value came back damaged. Saved only if true, so that older commits can read the file."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -216,7 +218,15 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             fails_fast=is_exact and healed == NEVER,
             value_bytes_max=read_value_limit(history),
             trial_problem=next((str(op.value) for op in history.select_observations(SHORT_VALUES)), ""),
+            trial_saw_damage=bool(describe_damaged_value(history)) or msgspec.UNSET,
         )
+
+
+def describe_damaged_value(history: History) -> str:
+    """Says how the database has damaged a large value that it had acknowledged before the run. Returns "" if it has not."""
+    return next(
+        (str(op.value) for op in history.select_observations(SHORT_VALUES) if op.meta.get("damaged")), ""
+    )
 
 
 def read_value_limit(history: History) -> int | None:
@@ -374,8 +384,8 @@ def _mistake(schedule: Schedule) -> str:
     for i, op in enumerate(schedule.ops):
         if not 0 <= op.thread < schedule.concurrency:
             return (
-                f"operation {i} is for thread {op.thread}, but there are {schedule.concurrency} "
-                "threads, numbered from 0; correct the thread or raise the concurrency"
+                f"operation {i} is for thread {op.thread}, but the schedule has {plural.count(schedule.concurrency, 'thread')}, "
+                "numbered from 0; correct the thread or raise the concurrency"
             )
     latest: dict[int, tuple[int, int]] = {}
     for event in schedule.events:

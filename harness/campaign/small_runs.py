@@ -30,6 +30,10 @@ from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.reproduce import emitting, explaining, inputs, shrinking
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    list_new_seeds,
+)
 from sunder.harness.reproduce.attempts import RED, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.conditions import find_conditions
@@ -38,8 +42,8 @@ from sunder.harness.reproduce.executor import Build, Task
 from sunder.harness.reproduce.other_failures import OtherFailures
 from sunder.harness.reproduce.series import Series, make_key
 from sunder.harness.results.run_folder import read_run
-from sunder.harness.results.wording import count
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
+from sunder.history.plural import count
 from sunder.nemeses.fault import tag_of
 
 TEST = "test_bug.py"
@@ -117,9 +121,9 @@ class Shrink(Task, frozen=True, kw_only=True):
             message=list_failures(settings.system, checks).get(replace(shrunk.wanted, marks=()), ""),
             size=len(schedule.events),
             events=", ".join(count(n, kind) for kind, n in kinds.items()),
-            needs=find_conditions(settings, schedule) if shrunk.knows_needs else None,
+            needs=find_conditions(settings, schedule) if shrunk.knows_conditions else None,
             passes={each.checker: not each.fails for each in checks if each.judged},
-            is_cut=not shrunk.knows_needs,
+            is_cut=not shrunk.knows_conditions,
         )
 
 
@@ -243,6 +247,6 @@ def repeat_whole_run(series: Series) -> bool:
 
     One of them must have a verdict, and none an error. That is much less than the proof of a fix.
     """
-    series.extend(range(WHOLE_ATTEMPTS), "failed")
+    series.extend([ORIGINAL, *list_new_seeds(WHOLE_ATTEMPTS - 1)], "failed")
     has_verdict = any(each.outcome == "passed" or each.failures for each in series.attempts.values())
     return len(series.attempts) >= WHOLE_ATTEMPTS and has_verdict and not series.find("failed", "error")

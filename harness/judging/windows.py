@@ -37,6 +37,7 @@ from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, mark_met, rea
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.health_sample import HealthSample
 from sunder.harness.judging.verdicts import Judged
+from sunder.history import plural
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History, Operation, match_events, pair_events
 from sunder.history.op import AUDITED, NEMESIS, PROBE, Header, Op, Process, is_auditor
@@ -184,8 +185,8 @@ class WindowJudge:
             self._announce(verdict)
 
     @without_gc()
-    def conclude(self, failure: verdicts.Failure | None = None) -> Judged:
-        """Judges the rest of the file, and returns the verdict on the whole run. `failure` is as for `verdicts.judge`."""
+    def conclude(self, error: verdicts.HarnessError | None = None) -> Judged:
+        """Judges the rest of the file, and returns the verdict on the whole run. `error` is as for `verdicts.judge`."""
         while self.advance():
             pass
         self._add(self._stream.read_unfinished_line())
@@ -213,9 +214,9 @@ class WindowJudge:
         )
         known |= {verdict.checker: verdict for verdict in check_all(health, others)}
         found = [known[name] for name in needed if name in known]
-        if failure or any(verdicts.list_failures(sample)):  # it matters when the witnesses were complete
+        if error or any(verdicts.list_harness_errors(sample)):  # it matters when the witnesses were complete
             sample = self._illustrate(found)
-        decision = verdicts.conclude(sample, found, failure)
+        decision = verdicts.conclude(sample, found, error)
         return Judged(decision, self._illustrate(decision.checks))
 
     # Reading
@@ -407,10 +408,10 @@ class WindowJudge:
             return _join(first, [each for _, each in invalid[1:]], evidence)
         if found:
             _, worst = min(found, key=lambda pair: pair[1].valid is Valid.UNKNOWN)
-            others = f" (and {len(found) - 1:,} more windows)" if found[1:] else ""
+            others = f" (and {plural.count(len(found) - 1, 'more window')})" if found[1:] else ""
             return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
         example = self._examples.get(checker) or run_checker(checker, History(self._header, ()))
-        summary = f"no anomaly in {windows:,} windows, and in {self._reads_again:,} later reads of their keys"
+        summary = f"no anomaly in {plural.count(windows, 'window')}, and in {plural.count(self._reads_again, 'later read')} of their keys"
         is_partial = CHECKERS[checker].spans_keys and windows > 1
         across = f"{checker} across the borders of windows" if is_partial else ""
         not_judged = "; ".join(filter(None, [example.not_judged, across]))
@@ -461,7 +462,7 @@ class WindowJudge:
 def judge_windows(
     path: Path,
     header: Header | None = None,
-    failure: verdicts.Failure | None = None,
+    error: verdicts.HarnessError | None = None,
     progress: Callable[[int], None] = lambda events: None,
 ) -> Judged:
     """Judges the journal of a run in windows. `header` replaces its own. Raises Malformed if the file is damaged."""
@@ -469,7 +470,7 @@ def judge_windows(
         judge = WindowJudge(stream, header or verdicts.prepare_header(stream.header))
         while judge.advance():
             progress(len(stream))
-        return judge.conclude(failure)
+        return judge.conclude(error)
 
 
 def _find_window(invocation: Op) -> int:

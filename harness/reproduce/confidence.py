@@ -6,15 +6,19 @@ from math import ceil, comb, log
 
 import msgspec
 
+from sunder.history import plural
+
 CHECKPOINTS = (5, 10, 20, 40, 80, 160)
-"""The numbers of attempts after which two rates are compared. Each comparison is another chance to be misled, so they share
-the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
+"""The numbers of attempts after which two rates are compared. Each comparison is another chance of a false positive, so
+they share the risk equally (Bonferroni's correction). A comparison may then stop at any of them."""
 
 CERTAINTY_MIN = 0.95
 
 FACTOR_MIN = 1.5
+"""One rate exceeds another only if it is at least this many times as high."""
 
 OVERLOOKED = 0.05
+"""The accepted chance that all attempts miss a failure."""
 ATTEMPTS_NEEDED_MAX = 10
 
 
@@ -93,7 +97,7 @@ class Rate(msgspec.Struct, frozen=True):
         """
         low, high = self.interval
         void = f", {self.void} without a verdict" if self.void else ""
-        return f"{self.matched} of {self.times} attempts{void} (rate {low:.0%} to {high:.0%})"
+        return f"{self.matched} of {plural.count(self.times, 'attempt')}{void} (rate {low:.0%} to {high:.0%})"
 
 
 def _chance_of_so_few(hits: int, times: int, other_hits: int, other_times: int) -> float:

@@ -14,13 +14,15 @@ from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import run_folder
 from sunder.harness.results.environment import commit_of
 from sunder.harness.results.next_steps import next_commands
-from sunder.harness.results.wording import count, cut, join_items
+from sunder.harness.results.wording import cut, join_items
 from sunder.history.limits import printable
+from sunder.history.plural import count
 
 TITLE_MAX, LINE_MAX = 60, 300
 TEXT_MAX = 1_900
@@ -261,7 +263,7 @@ def introduce_lines(entry: Entry) -> str:
 
 def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     """Returns the command that a reader of an entry needs next, and what it does."""
-    bugs = f"sunder bugs {shlex.join([str(s.folder), entry.id])}"
+    bugs = f"sunder bugs {shlex.join([shorten_path(s.folder), entry.id])}"
     replay = make_command(entry, s)
     if entry.is_accepted and entry.note.is_decision:
         return f"{bugs} --clear", "let it fail campaigns again"

@@ -36,6 +36,7 @@ from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
 from sunder.harness.config.objects import list_own_options
@@ -46,7 +47,7 @@ from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.results.environment import revision
 from sunder.harness.results.report import lists
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 
 LISTED_MAX = 10
 
@@ -321,8 +322,8 @@ def list_jobs(plan: config.Plan) -> int:
         share = plan.shares.get((each.world, each.workload))
         amount = f"{100 * share:.0f} % of the time" if share else count(seeds[label], "seed")
         screen.out(f"{config.label(each)}  {amount}")
-    total = "" if plan.shares else f", {seeds.total()} jobs"
-    screen.note(f"{len(plan.configurations)} configurations{total}; nothing was run")
+    total = "" if plan.shares else f", {count(seeds.total(), 'job')}"
+    screen.note(f"{count(len(plan.configurations), 'configuration')}{total}; nothing was run")
     return exits.VALID
 
 
@@ -336,14 +337,16 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
         stack.enter_context(closing(running.executor))
         if running.begin(resume=resume) and resume:
             screen.note(
-                f"--resume found no earlier campaign in {plan.folder}, so this command starts a new one"
+                f"--resume found no earlier campaign in {shorten_path(plan.folder)}, so this command starts a new one"
             )
         amount = (
             f"searching for {screen.duration(budget.seconds)}"
             if plan.shares
             else f"{count(running.planner.left, 'job')} to run"
         )
-        screen.note(f"{plan.name}, campaign {running.log.campaign}: {amount}; results go to {plan.folder}")
+        screen.note(
+            f"{plan.name}, campaign {running.log.campaign}: {amount}; results go to {shorten_path(plan.folder)}"
+        )
         state: State = "ended"
         why = ""
         try:
@@ -397,10 +400,10 @@ def print_summary(s: Summary) -> None:
             *(entry.trace.builds if entry.trace and s.started.base else ()),
         ):
             screen.prose(f"{'':7}  {line}")
-    screen.out(f"page     {s.folder / lists.INDEX}")
+    screen.out(f"page     {shorten_path(s.folder / lists.INDEX)}")
     if s.red:
         screen.out(f"next     {text.make_command(s.red[0], s)}")
     elif s.unproved and not entries:
         screen.out(f"next     {text.make_next_command(s.unproved[0], s)[0]}")
     elif entries:
-        screen.out(f"accept   sunder bugs {shlex.join([str(s.folder), entries[0].id])} --mute")
+        screen.out(f"accept   sunder bugs {shlex.join([shorten_path(s.folder), entries[0].id])} --mute")

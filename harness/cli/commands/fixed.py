@@ -28,7 +28,13 @@ from sunder.harness.config import loading, plugins
 from sunder.harness.judging import sources
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, series, variations
-from sunder.harness.reproduce.attempts import ORIGINAL, Attempt, Original, Repeater
+from sunder.harness.reproduce.attempt_ids import (
+    ORIGINAL,
+    AttemptId,
+    Variation,
+    encode_id,
+)
+from sunder.harness.reproduce.attempts import Attempt, Original, Repeater, encode_attempt
 from sunder.harness.reproduce.changes import check_scheduling, note_sabotage
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
@@ -36,6 +42,7 @@ from sunder.harness.reproduce.executor import Build, Executor
 from sunder.harness.reproduce.old_failures import Other, Others
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
+from sunder.history import plural
 from sunder.history.limits import printable
 
 ANSWERS = {
@@ -127,7 +134,7 @@ def fixed(
     repository = _find_repository(command) if command else project and projects.find_repository(project)
     if source.folder is None or not (failures := source.list_failures()):
         raise UsageError(
-            f"{source.name} is no saved failure: give the folder or the capsule of an invalid run"
+            f"{source.name} is not a saved failure: give the folder or the capsule of an invalid run"
         )
     asked = next((each for each in failures if not each.is_named(ignore)), failures[0])
     with ExitStack() as stack:
@@ -181,9 +188,9 @@ def fixed(
 def _list_gone(
     builds: Builds, after: str | None, new: Series, failures: Sequence[Failure], ignore: Sequence[str]
 ) -> list[Failure]:
-    """Returns the fixed failure, and those that have gone with it. `failures` are those of the compared run.
+    """Returns the fixed failure, and the others that have disappeared with it. `failures` are those of the compared run.
 
-    A small run lacks most other failures of its campaign's jobs. So one such job is repeated for each of them.
+    The jobs of a campaign may show further failures, which shrinking has removed. For each, one such job is repeated.
     """
     repeater, shown = (
         builds.repeater,
@@ -200,14 +207,14 @@ def _list_gone(
 
 def _read_original(source: inputs.Input) -> Attempt:
     assert source.result is not None, source.name
-    result = structs.replace(source.result, history=source.read_history() or source.result.history)
+    result = structs.replace(source.result, history=source.history or source.result.history)
     attempt = Original((), (), ()).judge(ORIGINAL, result)
     return structs.replace(attempt, folder=".")
 
 
 def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
     old, new = comparison.measured
-    varied = [each for each in comparison.new.attempts.values() if each.number < ORIGINAL]
+    varied = [each for each in comparison.new.attempts.values() if isinstance(each.id, Variation)]
     checkpoint = max(
         (n for n in CHECKPOINTS if new.rate(n).times == n and (old.rate(n).times == n or not old.make)),
         default=0,
@@ -216,20 +223,25 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
     asked, others = comparison.others.asked, comparison.others.list_all()
     if as_json:
         said = {"answer": answer.word, "message": answer.reason, "next": answer.step, "certainty": certainty}
-        runs = {"before": _describe(old), "after": _describe(new), "variations": varied}
+        runs = {
+            "before": _describe(old),
+            "after": _describe(new),
+            "variations": [*map(encode_attempt, varied)],
+        }
         screen.json(said | {"failure": asked.fingerprint, "others": others} | runs)
         return
     screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
     screen.prose(f"asked    {asked}")
     if red := comparison.find_failure():
-        screen.prose(f"seen     on {comparison.new.name}, in {red.name}")
+        screen.prose(f"seen     on {comparison.new.name}, in {red.id}")
     else:
         screen.prose(f"before   {old}")
         screen.prose(f"after    {new}")
         void = sum(each.outcome != "passed" for each in varied)
-        screen.prose(
-            f"around   failed in 0 of {len(varied)} variations{f', {void} without a verdict' if void else ''}"
+        around = (
+            f"failed in 0 of {plural.count(len(varied), 'variation')}" if varied else "no variation was run"
         )
+        screen.prose(f"around   {around}{f', {void} without a verdict' if void else ''}")
     for other in others:
         _print_other(other)
     if answer.word == "fixed" and any(each.after and not each.is_ignored for each in others):
@@ -253,11 +265,8 @@ def _print_other(other: Other) -> None:
 def _describe(each: Series) -> dict[str, Any]:
     rate = each.rate()
     counts = {"times": rate.times, "failed": rate.matched, "void": rate.void, "interval": rate.interval}
-    return {
-        "build": each.name,
-        **counts,
-        "attempts": [each.attempts[n] for n in sorted(each.attempts) if n >= ORIGINAL],
-    }
+    ids = sorted((one for one in each.attempts if not isinstance(one, Variation)), key=encode_id)
+    return {"build": each.name, **counts, "attempts": [encode_attempt(each.attempts[one]) for one in ids]}
 
 
 def _find_repository(command: str) -> Repository:
@@ -276,7 +285,7 @@ class Builds:
     stack: ExitStack
     resumes: bool
     clones: dict[str, Checkout] = field(default_factory=dict[str, Checkout])
-    """One for each commit, so that neither is built anew at each turn."""
+    """A checkout for each commit, so that switching between the builds does not rebuild them."""
 
     def open(self, name: str | None) -> Series:
         """Returns the series of a BUILD, or of the files as they are now. Raises UsageError if there is no such build."""
@@ -316,7 +325,7 @@ class Builds:
     def _open_here(self, name: str, build: Build, own: dict[str, str]) -> Series:
         repeater = self.repeater
 
-        def make(numbers: Sequence[int]) -> Generator[Attempt]:
+        def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
             try:
                 if self.repository is not None:  # a commit may have replaced an image of the same name
                     repeater.tell(f"building {name}")
@@ -325,10 +334,10 @@ class Builds:
                 if not repeater.is_late():
                     raise
             repeater.tell(f"repeating the failure on {name}")
-            yield from repeater.repeat(build, own, numbers)
+            yield from repeater.repeat(build, own, ids)
 
         if not build.variables:  # a compose file may need them
-            inputs.settings_in(self.source, own.get("world", self.source.settings.world), own)
+            inputs.plan_replay(self.source, own, own.get("world"))
         # Files and images can change and keep their names. So only the user knows that old attempts still count.
         key = series.make_key(name, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
         saved = series.read_series(repeater.run, own.get("world", ""))

@@ -14,6 +14,7 @@ from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import FILE, option, with_memory_limit, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config.objects import make_test, read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -25,7 +26,7 @@ from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
 from sunder.harness.results.report.charts.fault_text import describe_fault
-from sunder.harness.results.wording import count
+from sunder.history.plural import count
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import find_workload, large_values
 from sunder.workloads.connection import METHODS
@@ -98,7 +99,7 @@ def conclude(
     if last is None:
         if shrunk.interrupted:
             screen.note(
-                f"interrupted after {shrunk.attempts} attempts, before a smaller schedule was confirmed"
+                f"interrupted after {count(shrunk.attempts, 'attempt')}, before a smaller schedule was confirmed"
             )
             return exits.INTERRUPTED
         screen.prose(f"{screen.paint('NOT REPRODUCED', 'red')}  {world.where}: {shrunk.why}")
@@ -109,23 +110,16 @@ def conclude(
     if len(left) == total and not shrunk.minimal and not (emit or shrunk.interrupted):
         screen.prose(
             f"{screen.paint('NOT SHRUNK', 'yellow')}  only the whole run has failed again, "
-            f"in {shrunk.attempts} executions: use a longer --budget"
+            f"in {count(shrunk.attempts, 'attempt')}: use a longer --budget"
         )
         return exits.UNKNOWN
-    end = (
-        "each of them is needed"
-        if shrunk.minimal
-        else "the search stopped early, so some of them may be unnecessary: shrink the new run to go on"
-    )
-    screen.prose(
-        f"{screen.paint('SHRUNK', 'green')}  from {total} to {len(left)} operations and faults in {shrunk.attempts} executions; {end}"
-    )
+    screen.prose(f"{screen.paint('SHRUNK', 'green')}  {shrunk.summarize(total)}{_describe_rest(shrunk)}")
     _print_schedule(source, settings, shrunk)
     saved = shrinking.save(source, settings, shrunk)
     if shrunk.is_rare:
         screen.prose(
             "    the failure stays rare: only its own seed is known to show it. Shrink the new run with a longer --budget, "
-            "to find the choices that it needs"
+            "to find the random choices that cause it"
         )
     saved.note_problems()
     step = saved.command
@@ -141,9 +135,20 @@ def conclude(
             step = " && ".join(command for _, command in next_steps.test_commands(test))
         if test and settings.planted_bug is not None:
             screen.note("the new test passes, because the bug was planted only in a copy of the store")
-    lines = {"report": str(saved.folder / run_files.REPORT), "next": step}
+    lines = {"report": shorten_path(saved.folder / run_files.REPORT), "next": step}
     console.print_result(replace(last, path=str(saved.folder)), lines, verbose=verbose)
     return exits.INTERRUPTED if shrunk.interrupted else exits.VALID
+
+
+def _describe_rest(shrunk: Shrunk) -> str:
+    """Says whether the remaining events are all needed."""
+    left = len(shrunk.schedule.events)
+    if not left:
+        return "; the failure shows without any operation or fault of the schedule"
+    if shrunk.minimal:
+        return "; it is needed" if left == 1 else "; each of them is needed"
+    some = "it" if left == 1 else "some of them"
+    return f"; the search stopped early, so {some} may be unnecessary: shrink the new run to go on"
 
 
 def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) -> None:
@@ -152,7 +157,7 @@ def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) ->
     bytes_max = make_test(settings, shrunk.schedule).value_bytes_max
     for event in sorted(left, key=lambda e: (e.time, e.order))[:LISTED_MAX]:
         screen.prose(
-            f"    {event.time / 1e9:7.3f} s  {words(event, shrunk.schedule)}{_note_size(event, bytes_max)}"
+            f"    {event.time / 1e9:7.3f} s  {describe_event(event, shrunk.schedule)}{_note_size(event, bytes_max)}"
         )
         if id(event) in instead:
             screen.prose(f"{'':15}without it {instead[id(event)]}")
@@ -164,7 +169,7 @@ def _print_schedule(source: inputs.Input, settings: Settings, shrunk: Shrunk) ->
         screen.prose(f"    on {count(settings.nodes, 'node')} instead of {source.settings.nodes}")
     if pins := shrunk.schedule.pins:
         screen.prose(
-            "    new seeds have missed the failure twice, so attempts keep these choices of its seed:"
+            "    other seeds often miss the failure, so the schedule keeps these random choices of the failing run:"
         )
         for line in pins.describe():
             screen.prose(f"{'':8}{line}")
@@ -180,7 +185,7 @@ def _note_size(event: TimedOp | TimedFault, bytes_max: int) -> str:
     return f" (as {len(written):,} bytes)" if isinstance(written, str) else ""
 
 
-def words(event: TimedOp | TimedFault, schedule: Schedule) -> str:
+def describe_event(event: TimedOp | TimedFault, schedule: Schedule) -> str:
     """Describes an operation or fault of a schedule in words."""
     if isinstance(event, TimedOp):
         node = f" of {schedule.nodes[event.thread % len(schedule.nodes)]}" if schedule.nodes else ""

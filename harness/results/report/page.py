@@ -15,6 +15,7 @@ from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.judging.summary import Fact
 from sunder.harness.results import tally
+from sunder.harness.results.environment import describe_revision
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import (
     agreement,
@@ -45,9 +46,10 @@ from sunder.harness.results.report.why.case import list_lines
 from sunder.harness.results.report.why.explanation import Evidence
 from sunder.harness.results.report.why.life import drawing
 from sunder.harness.results.report.why.life.following import follow_siblings
-from sunder.harness.results.wording import count, cut, duration, join_items, mapping, plain
+from sunder.harness.results.wording import cut, duration, join_items, mapping, plain
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
+from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 STYLES = ("base.css", "page.css", "why.css", "life.css")
@@ -246,7 +248,7 @@ def _next_step(step: Step, header: Header, environment: Mapping[str, Any]) -> Ma
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
         notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
     if project := mapping(environment.get("project")):
-        commit = re.sub("-dirty.*", " with uncommitted changes", str(project.get("commit") or ""))
+        commit = describe_revision(str(project.get("commit") or ""))
         notes.append(
             f"in your checkout of {header.system}, which has {project.get('file')}"
             + (f", at commit {commit}" if commit else "")

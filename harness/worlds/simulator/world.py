@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -89,7 +89,7 @@ class Simulator(World):
         return count_fitting(MEMORY_MB)
 
     @classmethod
-    def pace(cls, schedule: Schedule, read_history: Callable[[], History | None]) -> Schedule:
+    def pace(cls, schedule: Schedule, history: History | None) -> Schedule:
         return schedule  # no other world is faster
 
     @classmethod
