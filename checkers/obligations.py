@@ -12,7 +12,7 @@ from enum import StrEnum
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.health.departures import Doubt
+from sunder.checkers.health.deviations import Doubt
 from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.health.gaps import GapDoubt
 from sunder.checkers.registry import CHECKERS, find_checker

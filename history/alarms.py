@@ -115,10 +115,11 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The program's own functions at a fatal signal or in an endless loop, the innermost first. Only some worlds see them."""
 
 
-DEPARTURE = "departure"
+DEVIATION = "departure"
+"""The name of the observation in saved histories."""
 
 
-class Departure(msgspec.Struct, frozen=True, omit_defaults=True):
+class Deviation(msgspec.Struct, frozen=True, omit_defaults=True):
     """The value of this observation: sunder has stopped or started a node in a way that the user did not describe."""
 
     node: str

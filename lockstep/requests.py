@@ -64,8 +64,8 @@ class Supervisor(Protocol):
         """From now on, the seed decides only the pinned choices. The times of the pins count from this moment."""
         ...
 
-    def set_weather(self, nodes: Sequence[str], longest_ns: int) -> None:
-        """Delays some syncs of these nodes, and some messages between them (machine/weather.py)."""
+    def set_jitter(self, nodes: Sequence[str], longest_ns: int) -> None:
+        """Delays some syncs of these nodes, and some messages between them (machine/jitter.py)."""
         ...
 
     def tell(self, line: bytes) -> bytes:

@@ -165,13 +165,15 @@ class DenseInjections(Injections):
         for place, name in enumerate(families):
             self.number += 1
             self._uses[name] += 1
-            is_cornered = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
-            locks = self._locks(name) | ({"partition"} if is_cornered else set[str]())
+            is_isolated = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
+            locks = self._locks(name) | ({"partition"} if is_isolated else set[str]())
             at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks))
             at_ns += self._span(GAP, "gap") if place else 0
             length_ns = self._span(LENGTH, "length")
             steps = (
-                self._corner(length_ns) if is_cornered else self._inject(name, length_ns, is_first=not place)
+                self._wipe_isolated(length_ns)
+                if is_isolated
+                else self._inject(name, length_ns, is_first=not place)
             )
             self._add(steps, at_ns)
             busy_ns = length_ns if name == "membership" else steps[-1].time
@@ -246,7 +248,7 @@ class DenseInjections(Injections):
         )
         return at_ns + 2
 
-    def _corner(self, length_ns: int) -> list[TimedFault]:
+    def _wipe_isolated(self, length_ns: int) -> list[TimedFault]:
         """Cuts off as many nodes as may lose their data, sends them writes, and wipes them.
 
         They are too few to acknowledge a write. If they do so anyway, a later repair would hide that, but now it is lost.

@@ -28,7 +28,7 @@ Faults make correct databases misbehave. This package tells that from a bug, by 
    that clients were served, `sentinels.py` that a loss would have shown, and `formation.py` that there was one cluster.
    A crash may leave clients no chance, so the operations after its restart test it too.
 
-If sunder itself may have caused an anomaly, that is no excuse: `departures.py` and `gaps.py` make the run unknown.
+If sunder itself may have caused an anomaly, that is no excuse: `deviations.py` and `gaps.py` make the run unknown.
 
 Whole runs, windows and `--fail-fast` all use these checkers. The report reads the same timeline.
 """

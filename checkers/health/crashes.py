@@ -10,7 +10,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import CrashGuarantee
-from sunder.checkers.health import departures, logs, stops
+from sunder.checkers.health import deviations, logs, stops
 from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Cover, Excuses
 from sunder.checkers.health.steps import INJECTION, list_nodes, seen_after
@@ -118,7 +118,7 @@ class Crashes(Checker):
         found: list[Anomaly] = []
         proofs: list[Proof] = []
         excepted: list[str] = []
-        unjudged = [*dict.fromkeys(each.departure.text for each in departures.list_doubts(history))]
+        unjudged = [*dict.fromkeys(each.deviation.text for each in deviations.list_doubts(history))]
         for node in history.header.watched:
             own = [each for each in exits if each.exit.node == node]
             judged = _Node(

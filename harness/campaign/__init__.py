@@ -10,11 +10,11 @@ Jobs (planner.py, job.py)
     A job's settings are final before it leaves. It runs once: an error is tried again only if chance may have caused it.
     A configuration ends if the same error comes three times in a row. A job that was begun is always judged, as far as it got.
 
-Known failures (remedies.py)
+Known failures (workarounds.py)
     A failure is known from its second run. While known failures take more than a tenth of the time, further jobs get the
-    mildest remedy that no failed job has had: no crash in the first start, a synced start, a kinder file system, a replaced
+    mildest workaround that no failed job has had: no crash in the first start, a synced start, a kinder file system, a replaced
     node. Only then do they lose the fault that the witness names, or else other settings and faults. If known failures take far
-    more, jobs get all remedies at once, and end at a known failure. Jobs that the user has listed get none. A pull request
+    more, jobs get all workarounds at once, and end at a known failure. Jobs that the user has listed get none. A pull request
     gives known failures half of its time.
 
 The log (records.py, log.py)

@@ -140,7 +140,11 @@ class Tracer:
             )
 
         # The attempt has looked only for the log lines of one entry.
-        return [conclude(each) for each in entries if each.failure.marks in ((), self.repeater.failure.marks)]
+        return [
+            conclude(each)
+            for each in entries
+            if each.failure.log_lines in ((), self.repeater.failure.log_lines)
+        ]
 
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
         """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
@@ -195,7 +199,7 @@ class Tracer:
         (before := self._open(self.base)).extend([ORIGINAL])  # the failure may be too rare for new seeds
         if before.find("failed") and not self._on(self.latest).measure() and not self.repeater.is_late():
             return "has it"
-        symptom = replace(self.repeater.failure, marks=())
+        symptom = replace(self.repeater.failure, log_lines=())
         red = (each for each in before.attempts.values() if each.outcome in RED)
         if symptom.symptom in self.base_symptoms or any(symptom.is_among(each.failures) for each in red):
             return "may have it"

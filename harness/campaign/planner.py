@@ -10,7 +10,7 @@ from itertools import count, filterfalse, islice
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import remedies
+from sunder.harness.campaign import workarounds
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.coverage import FAILPOINT, FAULT
 from sunder.harness.campaign.entries import list_jobs
@@ -66,7 +66,7 @@ class Planner:
         self._seconds = defaultdict[str, float](float)
         self.longest_seconds = 0.0
         """The duration of the longest job so far."""
-        self._known_factor = remedies.PULL_REQUEST_FACTOR if plan.base else 1
+        self._known_factor = workarounds.PULL_REQUEST_FACTOR if plan.base else 1
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
@@ -107,7 +107,7 @@ class Planner:
             return self._draw(label, [seed], ())
         if label := self._choose_configuration(full):
             self._begun[label] += 1
-            suspects = remedies.find_suspects(
+            suspects = workarounds.find_suspects(
                 self._recent[self.configurations[label].system], self._known_factor
             )
             return self._draw(label, islice(self._seeds[label], SEEDS_MAX), suspects)
@@ -181,9 +181,11 @@ class Planner:
             drawn = seeded = replace(asked, seed=seed)
             with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
                 drawn = draw_settings(seeded, self._count_uses(asked, suspects))
-                if (families := remedies.drop_families(drawn, suspects)) != drawn.nemesis:
+                if (families := workarounds.drop_families(drawn, suspects)) != drawn.nemesis:
                     drawn = draw_settings(replace(seeded, nemesis=families))
-                drawn = remedies.apply_mild_remedies(asked, self._prefer_new_failpoints(drawn), suspects)
+                drawn = workarounds.apply_mild_workarounds(
+                    asked, self._prefer_new_failpoints(drawn), suspects
+                )
                 drawn = self._end_at_first_proof(drawn)
             jobs.append(self._make_job(label, drawn))
             if {*suspects}.isdisjoint(jobs[-1].traits):
@@ -200,7 +202,7 @@ class Planner:
             configuration=label,
             asked=asked,
             settings=drawn,
-            traits=remedies.list_traits(asked, drawn) if self.plan.shares or asked.vary else (),
+            traits=workarounds.list_traits(asked, drawn) if self.plan.shares or asked.vary else (),
             runs_twice_if=twice,
             reached=frozenset(self._reached[drawn.system]) if world.records_functions else None,
         )
@@ -226,8 +228,8 @@ class Planner:
         world = find_world(s.world)
         if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):
             return s
-        share = remedies.measure_known_share(self._recent[s.system]) / self._known_factor
-        if self.plan.shares and share > remedies.KNOWN_SHARE_HIGH:
+        share = workarounds.measure_known_share(self._recent[s.system]) / self._known_factor
+        if self.plan.shares and share > workarounds.KNOWN_SHARE_HIGH:
             return replace(s, fail_fast=True)
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
         known = sorted({*self._symptoms[s.system], *decided})

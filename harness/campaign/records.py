@@ -100,7 +100,7 @@ class Outcome(Record, frozen=True, kw_only=True):
     conditions: Conditions = Conditions()
     """The faults and settings that an invalid job had."""
     traits: tuple[str, ...] = ()
-    """What a later job could do without (remedies.py)."""
+    """What a later job could do without (workarounds.py)."""
     blamed: dict[str, tuple[str, ...]] = {}
     """The families of the faults that a witness names, by the symptom that it proves."""
     coverage: Coverage = {}

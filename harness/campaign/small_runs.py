@@ -118,7 +118,7 @@ class Shrink(Task, frozen=True, kw_only=True):
             job=nothing.job,
             failure=shrunk.wanted,
             run=f"{nothing.job}/{name}",
-            message=list_failures(settings.system, checks).get(replace(shrunk.wanted, marks=()), ""),
+            message=list_failures(settings.system, checks).get(replace(shrunk.wanted, log_lines=()), ""),
             size=len(schedule.events),
             events=", ".join(count(n, kind) for kind, n in kinds.items()),
             needs=find_conditions(settings, schedule) if shrunk.knows_conditions else None,
@@ -196,7 +196,7 @@ def plan_turn(
     return Shrink(
         settings=run.job.settings,
         folder=str(plan.folder / run.job.run),
-        failure=replace(run.failure, marks=entry.failure.marks),
+        failure=replace(run.failure, log_lines=entry.failure.log_lines),
         seconds=seconds,
         operations_seconds=OPERATIONS_SHARE * min(seconds, left / (1 + others)),
         total_seconds=min(seconds_left, seconds + STACK_SECONDS),

@@ -42,7 +42,12 @@ COMMON = (
 )
 """The commands that `--help` describes."""
 
-RENAMED = {("sunder exec", "--out"): "--output DIRECTORY", ("sunder new", "--into"): "--output DIRECTORY"}
+RENAMED = {
+    ("sunder run", "--weather"): "--set jitter=true",
+    ("sunder run", "--no-weather"): "--set jitter=false",
+    ("sunder exec", "--out"): "--output DIRECTORY",
+    ("sunder new", "--into"): "--output DIRECTORY",
+}
 """Flags of earlier versions, each with its replacement."""
 
 

@@ -101,7 +101,7 @@ class WithSettings(click.Command):
         return found
 
     def find_replacement(self, flag: str) -> str | None:
-        """Returns what users write for a setting that has no flag, such as `--set hold=DURATION` for `--hold`."""
+        """Returns what users write for a setting that has no flag, such as `--set hold=DURATION` for the setting `hold`."""
         for each in self.list_settings().values():
             names = (each.name, each.key.replace("_", "-"))
             if not each.has_flag and flag.removeprefix("--") in names:

@@ -46,6 +46,9 @@ from sunder.workloads import WORKLOADS
 ENVIRONMENT = "the environment"
 """The name that error messages use for settings from environment variables."""
 
+FORMER_KEYS = {"weather": "jitter"}
+"""Settings that were renamed. Saved runs and campaigns still have the former keys."""
+
 OTHER_VARIABLES = ("VARIANT", "PARENT", "NO_DOCKER", "PLUGINS", "REQUIRE_DOCKER", "WEBHOOK")
 """Environment variables that are not settings. Their names are listed without the prefix SUNDER_."""
 
@@ -95,7 +98,7 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
 
     Raises UsageError if a setting is unknown or has an impossible value.
     """
-    content = dict(written)
+    content = {FORMER_KEYS.get(key, key): value for key, value in written.items()}
     if (schedule := content.get("faults")) is not None:
         if source not in ("", ENVIRONMENT) and (named := fault_schedule.file_of(schedule)) is not None:
             raise must_repeat(source, {"faults": named})

@@ -197,13 +197,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             by_file=True,
         ),
     ] = None
-    weather: Annotated[
+    jitter: Annotated[
         bool | None,
         Rare(
             "sim, lockstep: some messages are late and some syncs are slow, but far below the timeouts",
             by_file=True,
         ),
-    ] = None
+    ] = msgspec.field(default=None, name="weather")  # its name in the logs of campaigns
     failpoints: Annotated[
         tuple[Phrase, ...] | None,
         Rare(

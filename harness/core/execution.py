@@ -113,7 +113,7 @@ def _try_large_values(test: Test) -> Test:
     """Returns the test with the limit that a cluster without faults shows, or with 0 (participants/value_limit.py)."""
     display.detail(lambda: "trying large values")
     calm = replace(
-        test, faults=(), script=None, schedule=None, crashed_start=False, weather=False, reached=None
+        test, faults=(), script=None, schedule=None, crashed_start=False, jitter=False, reached=None
     )
     recorded = _record_in_world(calm, None, None, None)
     history = read_journal(recorded.journal)

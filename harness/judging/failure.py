@@ -22,7 +22,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     kind: str
     origin: str = ""
     """Names the cause, if the run does so itself. For a crash, these are the top frames of its stack trace."""
-    marks: tuple[str, ...] = ()
+    log_lines: tuple[str, ...] = msgspec.field(default=(), name="marks")
     """Templates of log lines that tell this failure from others with its symptom. Only a campaign can find them."""
 
     @classmethod
@@ -34,7 +34,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def fingerprint(self) -> str:
-        """The name that users read and write. It leaves out the marks, and the name of the built-in store.
+        """The name that users read and write. It leaves out the log lines, and the name of the built-in store.
 
         >>> Failure("dynamo", "lost_writes", "lost").fingerprint, Failure("redis", "set_full", "lost").fingerprint
         ('lost_writes/lost', 'set_full/lost/redis')
@@ -73,15 +73,15 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
     def is_among(self, shown: Iterable[Failure]) -> bool:
-        """Whether the failures of a run include this one: one has its symptom, and all its marks."""
-        return any(each.symptom == self.symptom and {*self.marks} <= {*each.marks} for each in shown)
+        """Whether the failures of a run include this one: one has its symptom, and all its log lines."""
+        return any(each.symptom == self.symptom and {*self.log_lines} <= {*each.log_lines} for each in shown)
 
     def is_named(self, names: Container[str]) -> bool:
         """Whether one of these names is its fingerprint or its symptom."""
         return self.fingerprint in names or self.symptom in names
 
     def __str__(self) -> str:
-        return " with the log line ".join((self.fingerprint, *(f"`{each}`" for each in self.marks)))
+        return " with the log line ".join((self.fingerprint, *(f"`{each}`" for each in self.log_lines)))
 
     def _join(self, *parts: str) -> str:
         return "/".join(filter(None, (*parts, self.system if self.system != BUILT_IN else "")))

@@ -8,6 +8,6 @@ These terms have a special meaning here:
 * An **attempt** is one run that repeats a schedule, or something close to it (attempt_ids.py).
 * The **conditions** of a failure are the kinds of faults and the settings without which it disappears (conditions.py).
 * **Pins** are random choices that keep their values from the failing run, while a new seed decides all others.
-* The **marks** of a failure are log lines that tell it from other failures with the same symptom.
+* The **log lines** of a failure tell it from other failures with the same symptom.
 * An attempt is **void** if it has no verdict, so it counts neither for nor against a fix.
 """

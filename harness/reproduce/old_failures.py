@@ -91,7 +91,9 @@ class Others:
 
     def list_undeclared(self, attempt: Attempt) -> list[Failure]:
         """Returns the failures of an attempt that are neither ignored nor set apart."""
-        return [replace(each, marks=()) for each in attempt.failures if not each.is_named(self.new.ignored)]
+        return [
+            replace(each, log_lines=()) for each in attempt.failures if not each.is_named(self.new.ignored)
+        ]
 
     def find_grown(self) -> Failure | None:
         """Returns a failure that was set apart, but is clearly more frequent on the new build. May make attempts on both."""
@@ -129,7 +131,7 @@ class Others:
         attempts = (a for each in (self.new, self.old, *self._repeats) for a in each.attempts.values())
         shown = (each for attempt in (*attempts, self.original) for each in attempt.failures)
         others = {each.fingerprint: each for each in shown if not self.asked.is_among([each])}
-        return [self.describe(replace(each, marks=())) for each in others.values()]
+        return [self.describe(replace(each, log_lines=())) for each in others.values()]
 
     def _find_old(self, failure: Failure) -> Iterator[tuple[Series, Attempt]]:
         for each in (self.old, *self._repeats):

@@ -168,9 +168,9 @@ def _reproduces(result: Result, replay: Replay) -> bool:
 
 
 def list_shown(result: Result, system: str, wanted: Iterable[Failure]) -> tuple[Failure, ...]:
-    """Returns the failures of an attempt. Each gets the marks (identifying log lines) of `wanted` that its logs have."""
-    marks = [mark for each in wanted for mark in each.marks]
-    return unusual.add_marks(list_failures(system, result.checks), result.recorded.logs, marks)
+    """Returns the failures of an attempt. Each gets the identifying log lines of `wanted` that its logs have."""
+    log_lines = [line for each in wanted for line in each.log_lines]
+    return unusual.add_log_lines(list_failures(system, result.checks), result.recorded.logs, log_lines)
 
 
 def _compare(replay: Replay, attempts: Iterable[Result]) -> Result:

@@ -62,7 +62,7 @@ def _plan_run(settings: Settings, schedule: Schedule, method: Method) -> Setting
         seed=schedule.seed,
         time_seconds=seconds if settings.nemesis else min(seconds, settings.time_seconds),
         dense=is_dense,
-        weather=settings.weather or (is_dense and test.world.deterministic),
+        jitter=settings.jitter or (is_dense and test.world.deterministic),
         rounds=0,
         faults=None,
         reseed=None,

@@ -77,13 +77,13 @@ def is_warning(line: str) -> bool:
     return _SEVERE.search(line) is not None
 
 
-def add_marks(
-    failures: Iterable[Failure], logs: Mapping[str, str], marks: Sequence[str]
+def add_log_lines(
+    failures: Iterable[Failure], logs: Mapping[str, str], log_lines: Sequence[str]
 ) -> tuple[Failure, ...]:
-    """Returns the failures of a run, each with those of the `marks` that its logs have."""
-    templates = list_templates(logs) if marks else ()
-    shown = tuple(each for each in marks if each in templates)
-    return tuple(msgspec.structs.replace(each, marks=shown) for each in failures)
+    """Returns the failures of a run, each with those of the `log_lines` that its logs have."""
+    templates = list_templates(logs) if log_lines else ()
+    shown = tuple(each for each in log_lines if each in templates)
+    return tuple(msgspec.structs.replace(each, log_lines=shown) for each in failures)
 
 
 def compare_with_green(

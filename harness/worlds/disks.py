@@ -183,7 +183,8 @@ class DiskFaults:
     async def _disturb(self, nodes: tuple[str, ...], counter: Measure, request: DiskRequest) -> Seen:
         """Begins a fault, and waits until it has affected an operation on every node.
 
-        Of full disks, one is proof enough: a leader that refuses a write may give the others nothing to write.
+        A full disk counts as effective if it has affected at least one node. If the leader refuses a write, the other nodes
+        have nothing to write.
         """
         before = await self._probe(nodes, counter)
         await self._ask_all(nodes, request)

@@ -158,7 +158,7 @@ class RegularFiles(OpenFile):
 
     def draw_sync_ns(self, node: Node) -> int:
         random = self._scheduler.get_stream("disk", node.name)
-        late_ns = random.choice(node.weather_ns) // 2 if node.weather_ns else 0  # syncs often come in a row
+        late_ns = random.choice(node.jitter_ns) // 2 if node.jitter_ns else 0  # syncs often come in a row
         return spread(random, 200 * US, 4) + late_ns
 
     def _write_synced(

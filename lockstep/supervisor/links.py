@@ -8,8 +8,8 @@ from itertools import permutations
 
 from sunder.lockstep.supervisor.clock import MS, US
 from sunder.lockstep.supervisor.scheduler import Node, Scheduler, Thread, spread
+from sunder.machine.jitter import JITTER_DRAWS, draw_clog_ns
 from sunder.machine.links import Impairment, Quality, Train
-from sunder.machine.weather import draw_clog_ns
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Impair
 from sunder.nemeses.partition import Mode
@@ -94,7 +94,7 @@ class Links:
         return spread(random, MS, 4) if random.random() < OUTLIER_SHARE else spread(random, 100 * US, 2)
 
     def send(self, source: Node, target: Node) -> int:
-        """Notes that a program sends a message. Returns the time that it needs on a healthy link, in the present weather."""
+        """Notes that a program sends a message. Returns the time that it needs on a healthy link, in the present jitter."""
         delay_ns = self.draw_delay_ns(source, target)
         if source is target:
             return delay_ns
@@ -106,11 +106,11 @@ class Links:
             if not (countdown.left or countdown.last):
                 countdown.last = link
                 self._scheduler.wake(thread)
-        if source.weather_ns and target.weather_ns:
-            late_ns = self._scheduler.get_stream("weather", *link).choice(source.weather_ns)
+        if source.jitter_ns and target.jitter_ns:
+            late_ns = self._scheduler.get_stream(JITTER_DRAWS, *link).choice(source.jitter_ns)
             (one, other), then_ns = self._scheduler.find_roles(*link), now_ns + self._scheduler.skipped_ns
-            draws = self._scheduler.find_draws("weather", source.name)
-            delay_ns += max(late_ns, draw_clog_ns(draws, (one, other), then_ns, source.weather_ns[-1]))
+            draws = self._scheduler.find_draws(JITTER_DRAWS, source.name)
+            delay_ns += max(late_ns, draw_clog_ns(draws, (one, other), then_ns, source.jitter_ns[-1]))
         return delay_ns
 
     def find_impairment(self, source: Node, target: Node) -> Impairment | None:

@@ -42,6 +42,7 @@ from sunder.lockstep.supervisor.tracee import (
 )
 from sunder.machine.draws import MOMENT_BITS, Draws
 from sunder.machine.failpoints.functions import Function
+from sunder.machine.jitter import JITTER_DRAWS
 from sunder.nemeses.pins import CLIENTS, Kind, Pins
 
 FIRST_MAPPING = 0x7E80_0000_0000
@@ -55,7 +56,7 @@ FREE_YIELDS, YIELD_NS_MAX = 4, 4 * MS
 PURPOSES: dict[str, Kind] = {
     **dict.fromkeys(("disk", "damage"), "disk"),
     **dict.fromkeys(("turns", "switches", "stalls", "walks", "starts"), "threads"),
-    **dict.fromkeys(("link", "weather", "impair", "bursts", "buffers", "datagrams"), "messages"),
+    **dict.fromkeys(("link", JITTER_DRAWS, "impair", "bursts", "buffers", "datagrams"), "messages"),
     **dict.fromkeys(("go", "random", "rdrand", "ports"), "random"),
 }
 """All purposes of random numbers, each with the kind of pin that holds it."""
@@ -76,8 +77,8 @@ class Node:
     go_mode: GoMode
     has_root: bool
     splits: Splits
-    weather_ns: Sequence[int] = ()
-    """Equally likely delays of its syncs, and of its messages to other nodes that have weather."""
+    jitter_ns: Sequence[int] = ()
+    """Equally likely delays of its syncs, and of its messages to other nodes that have jitter."""
     processes: list[Process] = field(default_factory=list["Process"])
     threads: dict[int, Thread] = field(default_factory=dict[int, "Thread"])
     """The threads by the ids that the node sees."""

@@ -129,7 +129,7 @@ def test_a_kill_keeps_a_node_down_that_was_about_to_restart(tmp_path: Path, worl
 
 
 @in_both_worlds
-def test_a_health_check_must_pass_again_and_departures_are_named(tmp_path: Path, world: str) -> None:
+def test_a_health_check_must_pass_again_and_deviations_are_named(tmp_path: Path, world: str) -> None:
     case = copy_case(tmp_path, "seed-must-start-first")
     edit(case, "sleep(4)", "sleep(0)")
     edit(case, "import ", 'print(file=open("/tmp/starts", "a"), flush=True)\nimport ')

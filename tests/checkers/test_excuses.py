@@ -6,13 +6,13 @@ import pytest
 from test_error_ledger import NODES, fault, heal, observe, pair
 
 from sunder.checkers.health import partition_leaks
-from sunder.checkers.health.departures import list_doubts
+from sunder.checkers.health.deviations import list_doubts
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.judging.verdicts import judge
-from sunder.history.alarms import DEPARTURE, PEERS_STARTING
+from sunder.history.alarms import DEVIATION, PEERS_STARTING
 from sunder.history.cluster_state import EXITED, STARTING
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
@@ -29,8 +29,8 @@ def exited(at: int, node: str = "n1", **more: Any) -> dict[str, Any]:
 
 
 STOP = fault(1, "stop", nodes=["n1"])
-KILLED = observe(3, DEPARTURE, {"node": "n1", "text": "killed", "has_killed": True})
-HURRIED = observe(3, DEPARTURE, {"node": "n1", "text": "started early"})
+KILLED = observe(3, DEVIATION, {"node": "n1", "text": "killed", "has_killed": True})
+HURRIED = observe(3, DEVIATION, {"node": "n1", "text": "started early"})
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ HURRIED = observe(3, DEPARTURE, {"node": "n1", "text": "started early"})
         ({"processes": {"n1": "dead"}}, exited(6), True),
     ],
 )
-def test_a_departure_excuses_a_crash_of_its_node_until_it_serves(
+def test_a_deviation_excuses_a_crash_of_its_node_until_it_serves(
     state: Any, ended: Any, is_excused: bool
 ) -> None:
     steps = observe(0, "cluster-state", {}), STOP, HURRIED, observe(5, "cluster-state", state)
@@ -56,8 +56,8 @@ def test_a_departure_excuses_a_crash_of_its_node_until_it_serves(
 
 
 def test_only_a_kill_that_nobody_asked_for_excuses_later_damage() -> None:
-    def is_excused(departure: list[Op], last: int, *families: str) -> bool:
-        [doubt] = list_doubts(tell(STOP, STOP, STOP, departure, STOP, families=families))
+    def is_excused(deviation: list[Op], last: int, *families: str) -> bool:
+        [doubt] = list_doubts(tell(STOP, STOP, STOP, deviation, STOP, families=families))
         return doubt.explains(CHECKERS["lost_writes"], Anomaly(kind="lost", message="", witness=(0, last)))
 
     assert is_excused(KILLED, 5)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import coverage, remedies
+from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
@@ -219,7 +219,7 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
         yield f"Needs {cut(printable(said), TEXT_MAX)}."
     if entry.verdict is Valid.HARNESS_ERROR:
         errors = [run.job for run in entry.runs]
-        causes = remedies.find_settings_behind(errors, s.jobs) or {each.configuration for each in errors}
+        causes = workarounds.find_settings_behind(errors, s.jobs) or {each.configuration for each in errors}
         yield f"Only jobs with {join_items(sorted(causes), 2 * NAMED_MAX)} have this error."
     if entry.recheck and not entry.runs:
         said = {True: "passes", False: "still fails", None: "gave no verdict"}[entry.recheck.passes]

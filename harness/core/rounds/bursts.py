@@ -33,8 +33,8 @@ SLOWER_EVERY = 6
 USUAL_CLIENTS = 3
 """A request goes to one of a node's first so many free clients, because each further one costs a connection or a process."""
 
-KNOCK_GAP_NS = MS
-"""The time between the first two knocks."""
+POLL_GAP_NS = MS
+"""The time between the first two polls."""
 
 ANY_NODE = ""
 
@@ -45,7 +45,7 @@ class Request(NamedTuple):
     ask: Ask | None = None
     """By default, the workload's next operation."""
     mix: Mix = "all"
-    knocks_since_ns: int = NEVER
+    polls_since_ns: int = NEVER
     """The request is left out if its node has served one that began after this time."""
 
 
@@ -79,17 +79,17 @@ class Bursts:
         """Sends these requests beside the flow, each at its time."""
         self._requests = deque(sorted([*self._requests, *requests], key=lambda each: each.due_ns))
 
-    def knock(self, node: str, span_ns: int) -> None:
+    def poll(self, node: str, span_ns: int) -> None:
         """Asks a node for the latest write with gaps that double, until it answers or the time is over."""
         now_ns, times = self._now_ns(), [0]
         while times[-1] < span_ns:
-            times.append(max(KNOCK_GAP_NS, 2 * times[-1]))
+            times.append(max(POLL_GAP_NS, 2 * times[-1]))
         for read in self.list_checks()[:1]:
-            self.burst(Request(now_ns + each, node, read, knocks_since_ns=now_ns) for each in times)
+            self.burst(Request(now_ns + each, node, read, polls_since_ns=now_ns) for each in times)
 
-    def end_knocks(self, node: str = ANY_NODE) -> None:
+    def end_polls(self, node: str = ANY_NODE) -> None:
         def goes_on(request: Request) -> bool:
-            return request.knocks_since_ns == NEVER or node not in (ANY_NODE, request.node)
+            return request.polls_since_ns == NEVER or node not in (ANY_NODE, request.node)
 
         self._requests = deque(filter(goes_on, self._requests))
 
@@ -106,7 +106,7 @@ class Bursts:
     @property
     def has_requests(self) -> bool:
         """Whether a burst goes on."""
-        return any(each.knocks_since_ns == NEVER for each in self._requests)
+        return any(each.polls_since_ns == NEVER for each in self._requests)
 
     def op(self, ctx: Context) -> Step | None:
         """Called by the interpreter. Returns a request that is due, or else when to ask again. Bursts come first."""
@@ -116,7 +116,7 @@ class Bursts:
                 op.node == node and op.time >= since_ns
                 for op in self._session.recorder.latest_served.values()
             ):
-                self.end_knocks(node)
+                self.end_polls(node)
             elif found := self._send(
                 ctx, [node] if node else self.list_present(), ask, mix, keeps_one_free=ask is None
             ):

@@ -1,6 +1,6 @@
 """Waits for the moments that only a world with a `Tap` can see: a message between nodes, and a port that opens.
 
-A dense round knocks at some of them: it asks a node for the latest write, again and again. That rule exists for nodes that
+At some of them, a dense round polls a node: it asks for the latest write, again and again. That rule exists for nodes that
 serve before they have recovered (`serves-before-recovery`), or that have just won an election and still know too little.
 """
 
@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 from typing import cast
 
-from sunder.harness.core.rounds.bursts import KNOCK_GAP_NS, Bursts
+from sunder.harness.core.rounds.bursts import POLL_GAP_NS, Bursts
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.running_world import Tap
 from sunder.nemeses.base import Link
@@ -17,16 +17,16 @@ from sunder.nemeses.rotation import CATCH_UP
 
 
 class Taps:
-    """Knocks at nodes, and counts messages. Without a `Tap`, it never knocks.
+    """Polls nodes, and counts messages. Without a `Tap`, it never polls.
 
     `wake` tells the interpreter that its generator has news.
     """
 
     def __init__(self, session: Session, wake: Callable[[], None]) -> None:
         self._session, self._wake, self._tap = session, wake, cast(Tap, session.world)
-        self._knockers: list[asyncio.Task[None]] = []
+        self._pollers: list[asyncio.Task[None]] = []
         self._span_ns = session.test.election_ns // 8
-        """How long knocks go on. An election that succeeds takes far less than its timeout."""
+        """How long polls go on. An election that succeeds takes far less than its timeout."""
 
     def count_messages(self, nodes: Sequence[str], count: int, limit_ns: int) -> asyncio.Task[Link | None]:
         """Returns a task for `Tap.await_message`."""
@@ -35,34 +35,34 @@ class Taps:
         task.add_done_callback(lambda _: self._wake())
         return task
 
-    def knock_at_return(self, bursts: Bursts, nodes: Collection[str], step: int) -> None:
-        """Knocks at one of these nodes as soon as its port is open. The `step` identifies its random choice."""
+    def poll_at_return(self, bursts: Bursts, nodes: Collection[str], step: int) -> None:
+        """Polls one of these nodes as soon as its port is open. The `step` identifies its random choice."""
 
         async def await_port(node: str) -> None:
             while not self._tap.listens(node):
-                await self._session.world.sleep(KNOCK_GAP_NS // 2)
-            self._knock(bursts, node)
+                await self._session.world.sleep(POLL_GAP_NS // 2)
+            self._poll(bursts, node)
 
         if (serving := {*nodes} & {*self._session.world.nodes}) and self._session.test.world.sees_calls:
             node = choose(sorted(serving), self._session.draw, "knocked", step)
-            self._knockers.append(self._session.world.spawn(await_port(node), name="knock"))
+            self._pollers.append(self._session.world.spawn(await_port(node), name="poll"))
 
-    def knock_at_election(self, bursts: Bursts) -> None:
-        """Knocks at the next node that sends a message. If the leader is away, it has just begun an election."""
+    def poll_at_election(self, bursts: Bursts) -> None:
+        """Polls the next node that sends a message. If the leader is away, it has just begun an election."""
 
         async def await_sender() -> None:
             election_ns = self._session.test.election_ns
             await self._session.world.sleep(int(CATCH_UP * election_ns))
             if link := await self._tap.await_message(bursts.list_present(), 1, 2 * election_ns):
-                self._knock(bursts, link[0])
+                self._poll(bursts, link[0])
 
         if self._session.test.world.sees_calls:
-            self._knockers.append(self._session.world.spawn(await_sender(), name="knock"))
+            self._pollers.append(self._session.world.spawn(await_sender(), name="poll"))
 
     def close(self) -> None:
-        while self._knockers:
-            self._knockers.pop().cancel()
+        while self._pollers:
+            self._pollers.pop().cancel()
 
-    def _knock(self, bursts: Bursts, node: str) -> None:
-        bursts.knock(node, self._span_ns)
+    def _poll(self, bursts: Bursts, node: str) -> None:
+        bursts.poll(node, self._span_ns)
         self._wake()

@@ -48,7 +48,7 @@ class Script(Protocol):
         ...
 
 
-WEATHER_NS_MAX = 100_000_000
+JITTER_NS_MAX = 100_000_000
 
 FAILOVER_ELECTIONS = 4
 """The usual time for a failover, in election timeouts."""
@@ -97,7 +97,7 @@ class Test:
     at its end. With 0, most bursts of faults are a round of their own."""
     dense: bool = False
     """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a campaign."""
-    weather: bool = False
+    jitter: bool = False
     """Whether some messages between nodes are late, and some syncs are slow. It has no effect in real time."""
     failpoints: Sequence[str] = ()
     """The failpoints that faults at random failpoints prefer, such as `wal.*`."""
@@ -348,10 +348,10 @@ class Test:
         return next((each for each in known if each is not None), None) if self.large_values else 0
 
     @property
-    def weather_ns(self) -> int:
-        """The longest delay that the weather adds, or 0. Several in a row must reach no timeout of a node or a client."""
+    def jitter_ns(self) -> int:
+        """The longest delay that jitter adds, or 0. Several in a row must reach no timeout of a node or a client."""
         timeout_ns = int((self.database.client.timeout_seconds or 1) * 1e9)  # 0 says that it is unknown
-        return min(self.election_ns // 8, timeout_ns // 16, WEATHER_NS_MAX) if self.weather else 0
+        return min(self.election_ns // 8, timeout_ns // 16, JITTER_NS_MAX) if self.jitter else 0
 
     @property
     def failover_wait_ns(self) -> int:

@@ -209,7 +209,7 @@ def _begin(oracle: Oracle, replay: Replay, wanted: Failure) -> Shrinker:
     anomalies = source.list_anomalies(wanted)
     key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
     s = Shrinker.begin(
-        oracle, Question(key[0], replace(source.identify(key), marks=wanted.marks)), replay, key
+        oracle, Question(key[0], replace(source.identify(key), log_lines=wanted.log_lines)), replay, key
     )
     # Attempt 0 is the same run without its pins, and a smaller schedule would need other ones.
     if s.best.pins and not s.best.pins.attempt:
@@ -269,7 +269,7 @@ def _find_conditions(s: Shrinker, deadline: float, operations_seconds: float) ->
             passes.remove_nodes(s)
     wanted = s.question.wanted
     if s.found:  # the smaller run may have lost its data in another way
-        wanted = replace(Failure.of(wanted.system, s.failure[0], s.found.anomaly), marks=wanted.marks)
+        wanted = replace(Failure.of(wanted.system, s.failure[0], s.found.anomaly), log_lines=wanted.log_lines)
     if s.knows_conditions:
         deadline = min(deadline, time.monotonic() + operations_seconds)
     return s.asking(is_thorough=False, wanted=wanted), deadline

@@ -44,7 +44,7 @@ class Injector:
         watch: ProcessWatch,
         provider: Provider,
         now_ns: Callable[[], int],
-        report: Callable[[alarms.Departure], None],
+        report: Callable[[alarms.Deviation], None],
         failpoints: Sequence[str],
     ) -> None:
         self._watch, self._nodes, self._provider = watch, watch.nodes, provider
@@ -138,11 +138,11 @@ class Injector:
                     f"sunder killed {name} {STOP_S:g} s after asking it to stop (set `stop_grace_period` in the "
                     "compose file, or `stop_seconds` in `sunder.Timing`)"
                 )
-                self._report(alarms.Departure(name, text, has_killed=True))
+                self._report(alarms.Deviation(name, text, has_killed=True))
             for other in self._watch.all.values():
                 if name in other.program.restarts_with and other.name not in fault.nodes:
                     text = f"sunder did not restart {other.name} with {name}, in spite of `restart: true`"
-                    self._report(alarms.Departure(other.name, text))
+                    self._report(alarms.Deviation(other.name, text))
         return evidence
 
     async def _move(self, names: Iterable[str]) -> dict[str, tuple[str, str]]:

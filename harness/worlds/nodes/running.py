@@ -142,8 +142,8 @@ class NodesWorld:
     def report_to(self, recorder: Recorder) -> None:
         self._recorder = recorder
 
-    def _report(self, departure: alarms.Departure) -> None:
-        self._recorder.observe(alarms.DEPARTURE, departure)
+    def _report(self, deviation: alarms.Deviation) -> None:
+        self._recorder.observe(alarms.DEVIATION, deviation)
 
     def summary(self) -> Summary:
         addresses = {

@@ -14,7 +14,7 @@ from typing import Protocol
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.processes import Controlled
-from sunder.history.alarms import Departure
+from sunder.history.alarms import Deviation
 
 POLL_S = 0.2
 
@@ -35,7 +35,7 @@ class Ordered(Controlled, Protocol):
 
 
 class StartOrder:
-    def __init__(self, nodes: Mapping[str, Ordered], report: Callable[[Departure], None]) -> None:
+    def __init__(self, nodes: Mapping[str, Ordered], report: Callable[[Deviation], None]) -> None:
         """`nodes` are those that get faults. Nothing starts the other services again, so no node waits for a dead one."""
         self._nodes, self._report = nodes, report
         self._waiting: dict[str, asyncio.Task[None]] = {}
@@ -61,7 +61,7 @@ class StartOrder:
             if down := await self._list_down(node) - held:
                 if down <= {*node.program.optional}:
                     text = f"sunder let {node.name} wait for {min(down)}, in spite of `required: false`"
-                    self._report(Departure(node.name, text))
+                    self._report(Deviation(node.name, text))
                 return False
             await asyncio.sleep(POLL_S)
         return True
@@ -93,7 +93,7 @@ class StartOrder:
                 began = time.monotonic()
             elif time.monotonic() > began + (limit_s := other.program.restart_seconds):
                 text = f"sunder started {node.name} in spite of `depends_on`, because {other.name} was not healthy for {limit_s:g} s"
-                self._report(Departure(node.name, text))
+                self._report(Deviation(node.name, text))
                 break
             await asyncio.sleep(max(POLL_S, (time.monotonic() - began) / 10))
         async with self._launching:

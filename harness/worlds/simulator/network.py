@@ -19,8 +19,8 @@ from sunder.harness.worlds.simulator.loop import Entry, Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.history.capture import Event
 from sunder.machine.draws import Draws, Latencies, moment, table_of
+from sunder.machine.jitter import list_delays_ns
 from sunder.machine.links import Impairment, Quality, Train
-from sunder.machine.weather import list_delays_ns
 from sunder.nemeses.fault import Impair
 
 LINK_NS = table_of(((0, 300_000), (900, 900_000), (990, 1_500_000), (1000, 15_000_000)))
@@ -74,9 +74,9 @@ class Network:
     """The links between all nodes."""
 
     def __init__(
-        self, loop: SimLoop, nodes: tuple[str, ...], draws: Draws, trace: Trace, weather_ns: int = 0
+        self, loop: SimLoop, nodes: tuple[str, ...], draws: Draws, trace: Trace, jitter_ns: int = 0
     ) -> None:
-        delays_ns = [usual + late for usual, late in zip(LINK_NS, list_delays_ns(weather_ns), strict=True)]
+        delays_ns = [usual + late for usual, late in zip(LINK_NS, list_delays_ns(jitter_ns), strict=True)]
         self._loop = loop
         self._draws = draws
         self._trace = trace

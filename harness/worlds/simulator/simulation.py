@@ -162,7 +162,7 @@ class SimWorld:
         watch: Callable[["SimWorld"], Watcher] = lambda world: Watcher(),
         clients: int = 0,
         captures: bool = False,
-        weather_ns: int = 0,
+        jitter_ns: int = 0,
     ) -> None:
         """`begin` is called when all nodes answer, and `around` stays open during the run. `clients` is the number of
         workers, if faults may hit them.
@@ -179,7 +179,7 @@ class SimWorld:
         """The simulated time at which the run began."""
         draws = Draws(seed, "world")
         self.machines = {name: Machine(name, self.loop, draws) for name in nodes}
-        self.network = network = Network(self.loop, nodes, draws, self.trace, weather_ns)
+        self.network = network = Network(self.loop, nodes, draws, self.trace, jitter_ns)
         self.reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
         self.watcher = watch(self)
         self._taken: dict[str, int] = {}

@@ -75,7 +75,7 @@ class Simulator(World):
             watch=database.watch,
             clients=test.concurrency if "client" in test.families else 0,
             captures=not (test.lean or is_judged_live(test)),
-            weather_ns=test.weather_ns,
+            jitter_ns=test.jitter_ns,
         )
 
     def problems(self, test: Test) -> Iterator[str]:

@@ -134,7 +134,7 @@ def test_a_rare_line_is_no_evidence_without_five_green_jobs() -> None:
 
 def test_only_a_log_line_marks_the_failure_of_a_variant() -> None:
     log = [*CALM, red("a", log=["x"]), red("b", functions={"f": True}), red("c"), red("d")]
-    assert [each.failure.marks for each in summarize(log).entries] == [(), ("x",), ()]
+    assert [each.failure.log_lines for each in summarize(log).entries] == [(), ("x",), ()]
 
 
 def test_a_mute_covers_the_same_jobs_again_but_nothing_new() -> None:
@@ -251,7 +251,7 @@ def test_the_simplest_small_run_of_a_campaign_names_its_bug() -> None:
         small("a", KILL, size=8),
         small("b", having("pause"), size=9),
         small("c", having("kill", tuning={"cache": "1"})),
-        small("d", having("network"), replace(LOST, marks=("x",))),
+        small("d", having("network"), replace(LOST, log_lines=("x",))),
         small("e", having("kill", "network", "pause")),
         small("f", having("kill", "wipe")),
     ]
@@ -276,7 +276,7 @@ def test_the_simplest_small_run_of_a_campaign_names_its_bug() -> None:
 def test_a_job_joins_a_bug_if_it_has_its_symptom_its_needs_and_its_marks(
     log: list[AnyRecord], name: str
 ) -> None:
-    assert sort([small("z", WIPE, replace(LOST, marks=("x",))), *log]) == {name: "a"}
+    assert sort([small("z", WIPE, replace(LOST, log_lines=("x",))), *log]) == {name: "a"}
 
 
 def test_a_job_that_fits_two_bugs_joins_the_one_with_its_clues_or_else_the_known_one() -> None:

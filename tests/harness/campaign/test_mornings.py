@@ -95,12 +95,15 @@ def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp
             if (run / "results.json").exists()
         ]
 
-    # A job may also pass by chance, so only one with the remedy counts.
-    remedied, blocked = ("ext4", "valid"), ("linux", "invalid")
+    # A job may also pass by chance, so only one with the workaround counts.
+    worked_around, blocked = ("ext4", "valid"), ("linux", "invalid")
     search(
-        project, lambda: remedied in list_ended() or list_ended().count(blocked) > 5, "--world", "lockstep"
+        project,
+        lambda: worked_around in list_ended() or list_ended().count(blocked) > 5,
+        "--world",
+        "lockstep",
     )
-    assert remedied in list_ended(has_stopped=True)
+    assert worked_around in list_ended(has_stopped=True)
     counts = project.summary["counts"]
     assert "avoided: power" not in counts
     assert counts["avoided: file systems harsher than ext4"] > 0

@@ -13,7 +13,7 @@ from sunder.harness.campaign.budget import Budget
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
-from sunder.harness.campaign.remedies import CRASHED_START, HARSH_FILE_SYSTEM, find_suspects
+from sunder.harness.campaign.workarounds import CRASHED_START, HARSH_FILE_SYSTEM, find_suspects
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import list_families
 from sunder.harness.judging.failure import Failure

@@ -377,6 +377,7 @@ def test_a_setting_without_a_flag_is_given_with_set_or_in_a_file() -> None:
         ("run --no-synced-start", "write `--set synced_start=false`"),
         ("replay runs/latest --helper-image x", "write `--set helper_image=IMAGE`"),
         ("exec --out kept true", "write `--output DIRECTORY`"),
+        ("run --weather", "write `--set jitter=true`"),
         ("run --set hol=1s", "did you mean 'hold'?"),
         ("run --set hold", "write `--set hold=DURATION`"),
         ("run --nodes 3 --set nodes=5", "leave one of them out"),
@@ -385,3 +386,9 @@ def test_a_setting_without_a_flag_is_given_with_set_or_in_a_file() -> None:
 )
 def test_a_flag_that_has_gone_names_its_replacement(words: str, advice: str) -> None:
     assert advice in refused(words.split())
+
+
+def test_a_file_may_have_the_former_name_of_a_setting() -> None:
+    Path("settings.yaml").write_text("weather: true")
+    printed(["run", "--seed", "1", "--config", "settings.yaml"])
+    assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is True

@@ -212,25 +212,25 @@ def test_a_new_run_has_the_families_that_can_repeat_the_needed_faults(
 
 
 @pytest.mark.parametrize(
-    ("changes", "is_dense", "has_weather"),
+    ("changes", "is_dense", "has_jitter"),
     [
         ({"rounds": 2, "fail_fast": True}, True, True),
         ({"world": "docker"}, True, False),
         ({"nemesis": ()}, False, False),
         ({"outage_max_seconds": 5}, False, False),
-        ({"latency_max_seconds": 5, "weather": True}, False, True),
+        ({"latency_max_seconds": 5, "jitter": True}, False, True),
     ],
 )
 def test_a_new_run_is_dense_if_it_has_faults_and_measures_no_times(
-    changes: dict[str, Any], is_dense: bool, has_weather: bool
+    changes: dict[str, Any], is_dense: bool, has_jitter: bool
 ) -> None:
     run, schedule = variations.vary(
         settings := replace(SETTINGS, **changes), replace(SCHEDULE, faults=()), Variation(3)
     )
-    assert (schedule, run.dense, run.weather, run.rounds, run.fail_fast) == (
+    assert (schedule, run.dense, run.jitter, run.rounds, run.fail_fast) == (
         None,
         is_dense,
-        has_weather,
+        has_jitter,
         0,
         None,
     )

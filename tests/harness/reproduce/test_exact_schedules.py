@@ -30,7 +30,7 @@ def test_a_candidate_is_the_original_run_up_to_its_first_change(workdir: Path, w
     asked = {
         "world": world,
         "dense": True,
-        "weather": True,
+        "jitter": True,
         "time": "1s",
         "nemesis": "kill,pause",
         "nodes": 3,

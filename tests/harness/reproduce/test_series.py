@@ -338,7 +338,7 @@ def test_a_rare_other_failure_is_looked_for_with_its_own_schedule(tmp_path: Path
 def test_a_failure_that_has_only_lost_its_log_line_is_no_other_bug() -> None:
     old = Series("old", lambda numbers: (Attempt(n, "failed", failures=(marked,)) for n in numbers))
     others = Others(
-        marked := Failure("dynamo", "cart", "lost", marks=("line",)), old, build(".", "F....."), SAVED
+        marked := Failure("dynamo", "cart", "lost", log_lines=("line",)), old, build(".", "F....."), SAVED
     )
     assert Comparison(others, 6).decide(5, lambda: True).word == "fails differently"
 

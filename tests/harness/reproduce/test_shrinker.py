@@ -221,7 +221,7 @@ def test_a_failure_in_the_third_attempt_keeps_its_seed_and_makes_the_oracle_more
         (showing(LOST), {"only": LOST}, True),
         (showing(LOST), {"only": (*LOST[:2], "y")}, False),
         (showing(LOST), {"only": (*LOST[:2], "n1")}, True),
-        (showing(LOST), {"wanted": Failure("dynamo", *LOST[:2], marks=("WARN x",))}, False),
+        (showing(LOST), {"wanted": Failure("dynamo", *LOST[:2], log_lines=("WARN x",))}, False),
     ],
 )
 def test_only_the_wanted_failure_counts(

@@ -106,8 +106,8 @@ class Machines(Provider):
         await asyncio.gather(*self._starting)
         for name in self.other_logs:
             await self._meets(name, "service_completed_successfully")
-        if self._test.weather:
-            supervisor.set_weather([*nodes], self._test.weather_ns)
+        if self._test.jitter:
+            supervisor.set_jitter([*nodes], self._test.jitter_ns)
 
     async def move(self, node: str) -> str:
         old, taken = self._addresses[node], {*self._addresses.values(), CONTROLLER_ADDRESS, CLIENTS_ADDRESS}

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.health.steps import seen_after
-from sunder.harness.campaign import remedies
+from sunder.harness.campaign import workarounds
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import draw_settings
@@ -181,5 +181,6 @@ def test_one_job_in_five_has_a_crashed_start_unless_it_is_excluded_or_a_suspect(
     jobs = [draw_settings(replace(asked, seed=seed)) for seed in range(5)]
     assert sum(bool(each.crashed_start) for each in jobs) == count
     assert not any(
-        remedies.apply_mild_remedies(asked, each, [remedies.CRASHED_START]).crashed_start for each in jobs
+        workarounds.apply_mild_workarounds(asked, each, [workarounds.CRASHED_START]).crashed_start
+        for each in jobs
     )

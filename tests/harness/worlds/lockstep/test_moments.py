@@ -1,4 +1,4 @@
-"""What only lockstep sees and does: faults at messages and at unsynced data, and the weather."""
+"""What only lockstep sees and does: faults at messages and at unsynced data, and jitter."""
 
 import json
 from pathlib import Path
@@ -77,19 +77,19 @@ def test_rare_moments_get_their_turn_although_frequent_ones_come_first(tmp_path:
 
 
 @pytest.mark.nightly
-def test_weather_delays_some_messages_and_some_syncs_and_causes_no_error(tmp_path: Path) -> None:
+def test_jitter_delays_some_messages_and_some_syncs_and_causes_no_error(tmp_path: Path) -> None:
     def count_slow(words: str, f: str, node: str) -> int:
         history = run(tmp_path, f"--rate 40 --time 6s {words}")
         assert all(op.type == "ok" for op in history.client)
         return sum(op.end_ns - op.invoke.time > 8e6 for op in history.client if (op.f, op.node) == (f, node))
 
     for words, f, node in (("--nodes 2 --option syncs=false", "get", "n2"), ("--nodes 1", "put", "n1")):
-        assert 2 * count_slow(words, f, node) < count_slow(f"{words} --set weather=true", f, node)
+        assert 2 * count_slow(words, f, node) < count_slow(f"{words} --set jitter=true", f, node)
 
 
 @pytest.mark.nightly
-def test_weather_clogs_a_link_for_a_while_and_frees_it_again(tmp_path: Path) -> None:
-    history = run(tmp_path, "--rate 60 --time 6s --nodes 2 --option syncs=false --set weather=true")
+def test_jitter_clogs_a_link_for_a_while_and_frees_it_again(tmp_path: Path) -> None:
+    history = run(tmp_path, "--rate 60 --time 6s --nodes 2 --option syncs=false --set jitter=true")
     speeds = "".join(
         "-" if op.end_ns - op.invoke.time > 4e6 else "+" for op in history.client if op.node == "n2"
     )

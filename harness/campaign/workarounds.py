@@ -1,7 +1,7 @@
 """Gets a campaign past the failures that it knows, because a shallow bug ends most jobs and so hides all deeper ones.
 
 A *trait* is something that a job has, and that another job could do without: a family of faults, the value of a setting,
-or the lack of a mild remedy. A failure's suspects are the traits that best explain it. Further jobs avoid them. If the
+or the lack of a mild workaround. A failure's suspects are the traits that best explain it. Further jobs avoid them. If the
 failure comes all the same, that job clears the suspect, and the next one takes its place.
 """
 
@@ -37,7 +37,7 @@ SEPARATION = " or ".join(SEPARATIONS)
 KNOWN_SHARE_MAX, KNOWN_SHARE_HIGH = 0.1, 0.15
 """Below the first share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends.
 
-Above the second, no time is left to try the mild remedies first, or to look behind a known failure.
+Above the second, no time is left to try the mild workarounds first, or to look behind a known failure.
 """
 
 PULL_REQUEST_FACTOR = 5
@@ -53,7 +53,7 @@ def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
     loses_power = configuration.uses_file_system(drawn)
     others = {
         SEPARATION: any(each in SEPARATIONS for each in drawn.nemesis),
-        "weather": bool(drawn.weather) and not asked.weather,
+        "jitter": bool(drawn.jitter) and not asked.jitter,
         "large values": bool(drawn.large_values) and not asked.large_values,
         CRASHED_START: bool(drawn.crashed_start) and not asked.crashed_start,
         UNSYNCED_START: loses_power and drawn.synced_start is False and asked.synced_start is None,
@@ -65,16 +65,16 @@ def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
     return (*drawn.nemesis, *choices, *(name for name, has in others.items() if has))
 
 
-def apply_mild_remedies(asked: Settings, drawn: Settings, suspects: Collection[str]) -> Settings:
+def apply_mild_workarounds(asked: Settings, drawn: Settings, suspects: Collection[str]) -> Settings:
     """Returns the settings without those of the mild traits that are suspects."""
-    remedies = {
+    workarounds = {
         CRASHED_START: {"crashed_start": None},
         UNSYNCED_START: {"synced_start": None},
         HARSH_FILE_SYSTEM: {"file_system": "ext4"},
         BROKEN_NODES: {"replace_broken_nodes": True},
     }
-    for trait in remedies.keys() & {*suspects} & {*list_traits(asked, drawn)}:
-        drawn = replace(drawn, **remedies[trait])
+    for trait in workarounds.keys() & {*suspects} & {*list_traits(asked, drawn)}:
+        drawn = replace(drawn, **workarounds[trait])
     return drawn
 
 
@@ -111,7 +111,7 @@ def find_suspects(jobs: Sequence[Outcome], factor: float = 1) -> list[str]:
         if own[0].verdict is Valid.HARNESS_ERROR:
             suspects += _avoid_error(own, jobs)
         elif len(own) > 1:
-            suspects += _choose_remedy(failures[symptom], own, jobs, share)
+            suspects += _choose_workaround(failures[symptom], own, jobs, share)
     return [*dict.fromkeys(suspects)]
 
 
@@ -137,7 +137,7 @@ def _avoid_error(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str
     return shared
 
 
-def _choose_remedy(
+def _choose_workaround(
     failure: Failure, failed: Sequence[Outcome], jobs: Sequence[Outcome], share: float
 ) -> Iterator[str]:
     breaks_nodes = failure.is_alarm or find_checker(failure.checker).finds == "crash"

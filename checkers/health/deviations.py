@@ -1,7 +1,7 @@
 """Finds the anomalies that sunder may have caused, by stopping or starting a node in a way that the user did not ask for.
 
-A departure explains a crash of its own node until this node has served again. A kill also explains later damage to the
-data, unless the user has asked for kills anyway. What is explained stays open, so a departure never makes a run valid.
+A deviation explains a crash of its own node until this node has served again. A kill also explains later damage to the
+data, unless the user has asked for kills anyway. What is explained stays open, so a deviation never makes a run valid.
 """
 
 from collections.abc import Iterator
@@ -14,44 +14,44 @@ from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.logs import last_fault
 from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import Anomaly, Checker
-from sunder.history.alarms import DEPARTURE, Departure
+from sunder.history.alarms import DEVIATION, Deviation
 from sunder.history.history import NEVER, History
 from sunder.nemeses.fault import KILLING
 from sunder.nemeses.process import Stop
 
 
 class Doubt(NamedTuple):
-    """What one departure puts in doubt."""
+    """What one deviation puts in doubt."""
 
-    departure: Departure
+    deviation: Deviation
     damaged_from: int
     """The event from which on data may be damaged."""
     faults: frozenset[int]
-    """The last fault before each exit that the departure explains. Crashes and alarms have it as their context."""
+    """The last fault before each exit that the deviation explains. Crashes and alarms have it as their context."""
 
     @property
     def text(self) -> str:
-        return self.departure.text
+        return self.deviation.text
 
     def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
         if checker.finds in ("crash", "alarm"):
-            is_own = anomaly.obligation.partition(":")[2] == self.departure.node
+            is_own = anomaly.obligation.partition(":")[2] == self.deviation.node
             return is_own and not self.faults.isdisjoint(anomaly.context)
         return max(anomaly.proof, default=NEVER) > self.damaged_from
 
 
 def list_doubts(history: History) -> Iterator[Doubt]:
-    for probe in history.select_observations(DEPARTURE):
-        with suppress(msgspec.ValidationError):  # a malformed departure explains nothing
-            departure = msgspec.convert(probe.value, Departure)
-            if departure.has_killed and KILLING.intersection(history.header.families):
-                yield Doubt(departure, NEVER, frozenset())
+    for probe in history.select_observations(DEVIATION):
+        with suppress(msgspec.ValidationError):  # a malformed deviation explains nothing
+            deviation = msgspec.convert(probe.value, Deviation)
+            if deviation.has_killed and KILLING.intersection(history.header.families):
+                yield Doubt(deviation, NEVER, frozenset())
                 continue
-            end_ns = timeline_of(history).find_return_ns(departure.node, probe.end_ns)
+            end_ns = timeline_of(history).find_return_ns(deviation.node, probe.end_ns)
             faults = frozenset(
                 fault.index
                 for each in list_exits(history)
-                if each.node == departure.node and not each.cause
+                if each.node == deviation.node and not each.cause
                 if probe.end_ns <= each.at_ns and each.running_ns <= end_ns
                 for fault, _ in last_fault(history, each.at_ns)
             )
@@ -60,4 +60,4 @@ def list_doubts(history: History) -> Iterator[Doubt]:
                 each.cause for each in timeline_of(history).injected if Stop.family in each.similar_families
             )
             last_stop = max((op.index for op in stopped if op.index < probe.index), default=NEVER)
-            yield Doubt(departure, last_stop if departure.has_killed else NEVER, faults)
+            yield Doubt(deviation, last_stop if deviation.has_killed else NEVER, faults)

@@ -1,10 +1,13 @@
-"""Weather: messages between nodes are sometimes late, and syncs are sometimes slow.
+"""Jitter: messages between nodes are sometimes late, and syncs are sometimes slow.
 
-Many bugs need an old message that arrives after a newer one, or a crash while one is on its way. Weather is no fault. It
+Many bugs need an old message that arrives after a newer one, or a crash while one is on its way. Jitter is no fault. It
 lasts for the whole run and stays far below the timeouts, so it needs no heal, and it explains no error.
 """
 
 from sunder.machine.draws import Draws, table_of
+
+JITTER_DRAWS = "weather"
+"""The purpose of its random numbers. Another name would change the run of every seed."""
 
 DOUBLINGS, PERMILLE_EACH = 7, 18
 """One delay in eight is not 0. Each doubling from 1/128 of the longest delay is then equally likely."""

@@ -3,7 +3,7 @@
 import pytest
 
 from sunder.harness.judging.verdicts import judge
-from sunder.history.alarms import DEPARTURE, Departure
+from sunder.history.alarms import DEVIATION, Deviation
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.recorder import Recorder
@@ -35,6 +35,6 @@ def test_a_lost_write_stays_open_only_after_an_unwanted_kill(
         op, answer = operations[step]
         recorder.complete(recorder.invoke(op).complete_as("ok", answer))
         if step == "stop":
-            recorder.observe(DEPARTURE, Departure("n1", "sunder was impatient", has_killed))
+            recorder.observe(DEVIATION, Deviation("n1", "sunder was impatient", has_killed))
     [found] = [each for each in judge(read_journal(journal.bytes())).obligations if each.name in guarantees]
     assert (found.status, "impatient" in found.text) == (status, status == "open")
