@@ -85,7 +85,7 @@ class Availability(Checker):
     kinds = {
         "availability": claim,
         "load": "enough operations succeed, during the faults and after them",
-        errors.OBLIGATION: "every failed operation is judged, or explained by a fault",
+        errors.OBLIGATION: "a checker has judged each failed operation, or a fault explains it",
         members.OBLIGATION: "each member still takes part in writes after the faults",
     }
     finds = "outage"

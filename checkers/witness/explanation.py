@@ -132,7 +132,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa
             returned = done.meta["returned"]
             if returned == ([op.invoke.value] if op.f == "put" else []):
                 return "ok"
-            return f"ok, key now holds {format_ids(op.key, returned)}{' side by side' if len(returned) > 1 else ''}"
+            return f"ok, key now holds {format_ids(op.key, returned)}{' as siblings' if len(returned) > 1 else ''}"
         case "replica":
             tombstone = " and a tombstone" if key in (op.meta.get("deleted") or ()) else ""
             return f"{key}: {format_ids(key, answer.get(key) or ())}{tombstone}"

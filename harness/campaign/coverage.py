@@ -33,7 +33,7 @@ KINDS = {
     FAILPOINT: "Failpoints",
     LEADER: "Leaders that were hit",
     SETTING: "Settings",
-    AVOIDED: "Avoided to get past a failure",
+    AVOIDED: "Workarounds for known failures",
     GOAL: "Coverage goals",
 }
 """The kinds of goals, with their titles. GOAL has the rare states of the simulator, every `sometimes`, and the rare settings."""

@@ -57,7 +57,7 @@ def test_a_witness_is_shown_in_order_with_explanations() -> None:
 def test_values_that_the_store_keeps_side_by_side_are_shown_as_such() -> None:
     history = parse("0 invoke put 1 key=x context=[]\n0 ok put 1 key=x returned=[1,2]")
     [told] = witness_lines(Anomaly(kind="a", key="x", message="s", witness=(0,)), history)
-    assert told.endswith("put 1 to x -> ok, key now holds 1, 2 side by side")
+    assert told.endswith("put 1 to x -> ok, key now holds 1, 2 as siblings")
 
 
 def test_operations_related_through_others_are_joined_directly() -> None:

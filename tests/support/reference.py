@@ -23,6 +23,7 @@ from sunder.harness.core.spec.database import list_options
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
+from sunder.harness.results.report.glossary import TERMS
 from sunder.nemeses.fault import Custom, Disruption, tag_of
 from sunder.nemeses.harm import ANY_HARM, TO_NODES, Harm
 
@@ -33,6 +34,7 @@ PAGES = (
     "reference/planted-bugs.md",
     "reference/rare-branches.md",
     "reference/presets.md",
+    "reference/glossary.md",
     "decisions/README.md",
 )
 _MARKED = re.compile(r"(<!-- (?P<what>[a-z_]+)(?: of (?P<name>[a-z-]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -140,6 +142,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "harms": harms,
     "constants": constants,
     "decisions": decisions,
+    "glossary": lambda: table(("term", "meaning"), list(TERMS.items())),
 }
 
 

@@ -121,7 +121,7 @@ def _describe_controls(history: History) -> str:
         if passed := list_controls(history):
             return f"passed for {', '.join(passed)}"
     if history.header.system in OWN_SYSTEMS:
-        return "none in this run; for the built-in databases, planted bugs prove the sensors"
+        return "none in this run; planted bugs show that sunder can observe its built-in databases"
     return "none; the verdict trusts that the history shows what happened"
 
 

@@ -21,6 +21,7 @@ from sunder.harness.results.report import (
     agreement,
     client_operations,
     costs,
+    glossary,
     progress,
     sections,
     selection,
@@ -132,6 +133,8 @@ def render(
         "Evidence": sections.evidence(verdicts),
         "Setup": sections.setup(history.header, environment),
     }
+    verdict = _verdict(result, worst, _name_subject(history.header, environment))
+    parts["Terms"] = glossary.render(verdict, advice, *parts.values())
     sections_shown = (name for name, part in parts.items() if f'id="{name.lower()}"' in part)
     made = "Made by sunder. This file is complete: it loads nothing from the network."
     body = join(
@@ -139,7 +142,7 @@ def render(
         Markup(asset("definitions.svg")),
         el(
             "main",
-            _verdict(result, worst, _name_subject(history.header, environment)),
+            verdict,
             None if worst else advice,
             *parts.values(),
             el("p", made, class_="foot"),

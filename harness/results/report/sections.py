@@ -70,7 +70,7 @@ def witnesses(
         )
     if others := [each for each in numbered if not each[1].judged]:
         lead = "These anomalies break no obligation that counts, so they do not affect the verdict."
-        measured = titled_section("Measured anomalies", lead, _fold_anomalies(others, run))
+        measured = titled_section("Anomalies that do not count", lead, _fold_anomalies(others, run))
     return witness, measured
 
 

@@ -165,3 +165,9 @@ def test_text_from_the_database_or_from_git_is_escaped() -> None:
     s = summarize_all(records, records, revision=HOSTILE, skipped={HOSTILE: HOSTILE})
     written = page.render(s, HOSTILE)
     assert "<img" not in written and "&lt;img" in written
+
+
+def test_the_page_explains_the_terms_that_it_uses() -> None:
+    failed = read(find(summarize_all([red("a", LOST), *calm()]), "terms"))
+    assert "symptom Failed runs that look alike" in failed and "job One run of a campaign." in failed
+    assert "symptom" not in read(find(summarize_all(calm()), "terms"))

@@ -53,7 +53,7 @@ def test_a_planted_bug_ends_red_with_a_witness_and_is_reproduced(alone: Path) ->
     assert 1 <= len(re.findall(r"(?m)^ +\d+ .*->", red.stdout)) <= 8
     assert list((alone / "tmp").iterdir()) == [], "the copy with the bug is left"
     assert json.loads(Path("runs/latest/environment.json").read_bytes())["again"] == "same"
-    assert "side by side" in Path("runs/latest/why.txt").read_text()
+    assert "as siblings" in Path("runs/latest/why.txt").read_text()
     printed(["check", "runs/latest"], 1)
     assert sunder(alone, "replay", "runs/latest").stdout.startswith("REPRODUCED  byte for byte  ")
 

@@ -15,7 +15,7 @@ from sunder.harness.campaign.render.page import bugs, headline, measures, self_t
 from sunder.harness.campaign.render.page.bugs import read_witness
 from sunder.harness.campaign.render.page.links import file_of, format_time
 from sunder.harness.campaign.triage import Summary
-from sunder.harness.results.report import lists
+from sunder.harness.results.report import glossary, lists
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import document, titled_section, top_bar
 
@@ -65,6 +65,7 @@ def render_preparing(folder: Path, at: datetime) -> str:
 def _make_page(
     verdict: Valid, title: str, head: Markup, sections: Mapping[str, Markup], listed: Mapping[str, lists.List]
 ) -> str:
+    sections = {**sections, "Terms": glossary.render(head, *sections.values())}
     bar = top_bar(verdict, title, (name for name, each in sections.items() if each))
     body = join(bar, el("main", head, *sections.values()))
     return document(verdict, title, body, {"lists": listed}, styles=STYLES, scripts=SCRIPTS)

@@ -84,8 +84,8 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
     command, purpose = text.make_next_command(entry, s)
     rows = {
         "Status": _describe(entry, s),
-        "Small run": run.small and run.small.events,
-        "Decisive": run.small and run.small.clue and format_message(run.small.clue),
+        "Shrunk to": run.small and run.small.events,
+        "Decisive event": run.small and run.small.clue and format_message(run.small.clue),
         "Stack": run.small and _make_list([el("code", each.strip()) for each in run.small.stack]),
         "Options": None if entry.needs else ", ".join(map("=".join, run.job.conditions.options.items())),
         "Also in its runs": _make_list([*_list_also(entry, s)]),

@@ -82,7 +82,7 @@ def _render_coverage(s: Summary) -> Iterator[Markup]:
         ("Did not run", count(s.not_run, "job") if s.not_run else ""),
         ("Workloads left out", ", ".join(started.omitted)),
         ("Waived", ", ".join(started.waived)),
-        *(("Gap", each) for each in s.gaps),
+        *(("Not tested", each) for each in s.gaps),
         ("Repeated", f"{count(repeated, 'job')} ran twice and gave the same history." if repeated else ""),
         ("Revision", started.revision or ""),
     ]
@@ -95,7 +95,7 @@ def _render_goals(kind: str, counts: Counter[str]) -> Iterator[Markup]:
     order = counts.items() if kind == coverage.SETTING else counts.most_common()
     reached = [el("li", name, " ", el("b", f"{times:,}")) for name, times in order if times]
     never = [el("li", name, class_="never") for name, times in order if not times]
-    yield heading(coverage.KINDS[kind], "and how often each happened")
+    yield heading(coverage.KINDS[kind], "(how often each occurred)")
     yield _list_goals(reached)
     if never and kind == coverage.FAILPOINT:
         said = f"No job has hit {len(never):,} of {count(len(counts), 'known failpoint')}. Later jobs prefer these."

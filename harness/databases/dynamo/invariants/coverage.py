@@ -23,7 +23,7 @@ EVENTS: dict[type[invariants.Invariant], str] = {
     invariants.Fetched: "a new primary replica",
     invariants.CopyDeleted: "a key that moved to another node",
     invariants.TombstoneRemoved: "a removed tombstone",
-    invariants.ClockShortened: "a shortened clock",
+    invariants.ClockShortened: "a pruned vector clock",
     invariants.DiskChecked: "a disk check",
     invariants.Recovered: "a start of a node",
 }

@@ -1,0 +1,76 @@
+"""Explains sunder's own terms. Each page explains those that it uses, and docs/reference/glossary.md has them all."""
+
+import re
+
+from sunder.harness.results.report.markup import Markup, el
+from sunder.harness.results.report.parts import format_message, labelled, titled_section
+
+TERMS = {
+    "alarm": "A line in a node's log that reports a crash or a broken assumption, such as a panic.",
+    "anomaly": "An answer or a state that contradicts a guarantee.",
+    "attempt": "One repetition of a failing run, often with other random choices or with fewer faults.",
+    "campaign": "Many runs with new seeds and faults, whose failures are grouped into bugs.",
+    "capsule": "One file with all that a colleague needs to replay a run.",
+    "capture": "The record of all messages and disk writes of a run in simulated time.",
+    "clue": "A recorded fact that may explain an anomaly. No experiment has tested it.",
+    "control": "A known signal, such as a write, that sunder sends before the load to prove that it can observe the database.",
+    "coverage goal": "A situation that the runs should reach, such as a delivered hint.",
+    "decisive event": "The message or disk write at which the run first went wrong.",
+    "dense": "A dense run has short faults that overlap, and bursts of requests around them.",
+    "deviation": "sunder had to stop or start a node in another way than you described. What follows cannot count as a bug.",
+    "excuse": "A rule that says which errors a fault may cause in a correct database, and for how long.",
+    "failpoint": "A place in a node's work, such as a write to one file, at which sunder can crash it.",
+    "family": "A kind of fault, such as `partition` or `power`. `sunder docs faults` describes each.",
+    "fingerprint": "The name of a failure without its keys, nodes and times, such as `linearizability/lost`.",
+    "gap": "A feature of Linux that a program has asked for, and that lockstep lacks.",
+    "harm": "What a fault does to a node, such as cutting it off. Excuses depend on the harm.",
+    "heal": "The end of a fault: sunder restores the link, or restarts the node.",
+    "jitter": "Some messages are late and some syncs are slow, but all stay far below the timeouts.",
+    "job": "One run of a campaign.",
+    "lane": "In a picture, the column of one node. In the nemesis, a queue of faults that must not run at the same time.",
+    "lockstep": "sunder runs unmodified programs one thread at a time, in simulated time, so that a run repeats exactly.",
+    "mute": "Your note that a known bug shall not fail a campaign.",
+    "needs": "The faults and settings without which a failure disappears. Experiments find them.",
+    "obligation": "Something that a run must prove. It ends as met, broken or open, and a valid run has met them all.",
+    "pin": "A random choice that keeps its value from the failing run, while a new seed decides all others.",
+    "planted bug": "A known bug that sunder has put into its built-in database on purpose.",
+    "preset": "A named set of settings for the built-in databases.",
+    "probe": "sunder's own look at a node's state. It does not go through a client of the workload.",
+    "round": "A part of a run: faults and load, then a heal, and a check that the cluster has recovered (settled).",
+    "schedule": "The operations and faults of a run, with their times. A replay repeats it.",
+    "self-test": "A campaign repeats a few jobs with a sabotage, such as lost syncs, to prove that it would notice a bug.",
+    "shrink": "To remove the operations, faults and settings that a failure does not need.",
+    "symptom": "Failed runs that look alike, but were not shrunk yet. One bug may cause several symptoms.",
+    "variant": "Failed runs that have a known symptom, but unusual log lines. They may be another bug.",
+    "waive": "To declare that an obligation shall not count.",
+    "witness": "The few operations that prove an anomaly.",
+    "workaround": "A change that later jobs get to avoid a known failure, which would hide all others.",
+    "world": "Where the nodes run: the simulator (`sim`), lockstep, containers, your hosts or Kubernetes.",
+}
+
+_OTHER_FORMS = {
+    "anomalies": "anomaly",
+    "decisive": "decisive event",
+    "excused": "excuse",
+    "families": "family",
+    "goals": "coverage goal",
+    "healed": "heal",
+    "muted": "mute",
+    "pinned": "pin",
+    "planted": "planted bug",
+    "shrinking": "shrink",
+    "shrunk": "shrink",
+    "waived": "waive",
+}
+_MARKUP = re.compile(r"<pre\b.*?</pre>|<[^>]*>", re.DOTALL)
+"""Matches tags, and the logs of nodes, which use the same words in their own sense."""
+
+
+def render(*parts: Markup) -> Markup:
+    """Returns a section that explains the terms that these parts of a page use."""
+    words = set(re.findall(r"[a-z-]+", _MARKUP.sub(" ", " ".join(parts)).lower()))
+    used = TERMS.keys() & {*words, *(_OTHER_FORMS.get(word, word.removesuffix("s")) for word in words)}
+    rows = labelled((term, format_message(TERMS[term])) for term in sorted(used))
+    return rows and titled_section(
+        "Terms", "", el("details", el("summary", "What sunder's own words mean"), rows, class_="fold")
+    )
