@@ -38,7 +38,7 @@ class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     same_hashes: bool = True
     """Whether equal data has equal digests on all nodes. If not, the convergence time cannot be measured."""
     seconds_max: Annotated[float, msgspec.Meta(gt=0)] | None = None
-    """The maximum time from the last heal until all replicas agree."""
+    """The maximum time from each heal until all replicas agree."""
 
 
 class DurabilityGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

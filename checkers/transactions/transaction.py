@@ -141,7 +141,7 @@ def read_transaction(operation: Operation) -> Transaction:
     return Transaction(begin, operation.process, operation.type, begin, end, steps, final)
 
 
-_SEQUENCE = list | tuple
+_SEQUENCE = (list, tuple)
 _SCALARS = frozenset({int, str, float, bool, type(None)})
 
 

@@ -76,7 +76,7 @@ def _list_words(value: Any, name: Any = None) -> list[tuple[Any, str]]:
     words: list[tuple[Any, str]] = []
     match value:
         case list() | tuple():
-            items: Any = value
+            items = cast("list[Any]", value)
             is_collection = len(items) > ITEMS_MAX and _SINGLE.issuperset(map(type, items))
             for each in items[:ITEMS_MAX] if is_collection else items:
                 if type(each) is int:  # most parts are, and the general case would take half of all reading

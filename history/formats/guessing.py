@@ -120,7 +120,9 @@ def misfit(events: Events, model: DataType, *, has_pairs: bool) -> str:
     of_keys = is_keyed(events, model, has_pairs=has_pairs)
 
     def find_containers(values: Iterable[Any]) -> set[type[Any]]:
-        types = {type(value[1] if of_keys and is_pair(value) else value) for value in values}
+        types: set[type[Any]] = {
+            (each[1] if of_keys and is_pair(each) else each).__class__ for each in values
+        }
         return {cls for cls in (list, dict) if any(issubclass(each, cls) for each in types)}
 
     shown = find_containers(_read(events))
@@ -222,7 +224,7 @@ def pairs_everywhere(events: Events) -> bool:
     if not have_keys("invoke"):
         return False
     observed = [*events.get_values(events.select("invoke", _OBSERVING))]
-    lists = (value for value in _read(events) if isinstance(value, list))
+    lists = (cast("Any", value) for value in _read(events) if isinstance(value, list))
     if observed and all(value is None for _, value in observed) and _are_pairs(lists):
         return True
     return have_keys("ok") and bool(events.select("invoke", _KEYED) or events.select("ok", _KEYED))

@@ -34,7 +34,7 @@ VERSION = re.compile(r":?(?!creat)\w*?[-_]?(version|revision)|:?(rev|modified[-_
 """Matches the names of fields with a number that rises with each write."""
 
 
-_NESTED = list | dict
+_NESTED = (list, dict)
 
 IGNORE = "ignore"
 """The meaning of operations that neither change nor show the data."""
@@ -273,7 +273,7 @@ def _repeat_writes(events: Events) -> None:
         steps, answer = sent.get(events.process[row]), events.value[row]
         if events.type[row] == "invoke":
             sent[events.process[row]] = answer
-        elif type(answer) is type(steps) is Steps and len(answer) == len(steps):
+        elif isinstance(answer, Steps) and isinstance(steps, Steps) and len(answer) == len(steps):
             for at, step in enumerate(steps):
                 if step == answer[at]:
                     answer[at] = step  # one copy saves memory
@@ -344,7 +344,8 @@ def is_number(value: Any) -> bool:
 def _last(value: Any) -> Any:
     """Returns the last value inside nested lists and maps. Keys come before values, so the result is not a key."""
     while value and isinstance(value, _NESTED):
-        value = [*value.values()][-1] if isinstance(value, dict) else value[-1]  # pyright: ignore[reportUnknownVariableType]
+        several = cast("Any", value)
+        value = [*several.values()][-1] if isinstance(value, dict) else several[-1]
     return value
 
 

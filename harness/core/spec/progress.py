@@ -29,5 +29,5 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         'recovery, 4,500 ops'
         """
         share = min(1, self.seconds / self.total_seconds) if self.total_seconds else 1
-        place = f"round {self.round}, {share:.0%}" if self.phase == "safety" else self.phase
+        place = f"round {self.round}, {share:.0%}" if self.phase == "safety" else self.phase or "starting"
         return f"{place}, {plural.count(self.ok + self.fail + self.info, 'op')}"

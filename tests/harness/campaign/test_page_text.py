@@ -169,5 +169,5 @@ def test_text_from_the_database_or_from_git_is_escaped() -> None:
 
 def test_the_page_explains_the_terms_that_it_uses() -> None:
     failed = read(find(summarize_all([red("a", LOST), *calm()]), "terms"))
-    assert "symptom Failed runs that look alike" in failed and "job One run of a campaign." in failed
+    assert "symptom What a failure looks like" in failed and "job One run of a campaign." in failed
     assert "symptom" not in read(find(summarize_all(calm()), "terms"))
