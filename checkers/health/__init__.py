@@ -1,18 +1,20 @@
 """Checks the run itself: whether nodes and clients stayed healthy, and whether the faults took effect.
 
-Faults make correct databases misbehave. This package tells that from a bug, by five rules.
+Faults make even a correct database misbehave. This package uses five rules to distinguish such behavior from a bug.
 
 1. There is one timeline (`episodes.py`). It alone pairs faults with heals, and asks `heals.py` whether a heal has worked.
    An episode is one cause on one node or client: a fault, an exit, or maintenance. It has a harm, such as DOWN or
    DISK_FULL, which each fault declares itself.
 
-2. An episode has two spans. It is certain from its proved effect to the start of its heal, and only this span counts as
-   time under a fault. It is possible from its request to its proved heal, and only this span excuses anything.
+2. An episode has two time spans. The `certain` span runs from the proof that the fault took effect to the start of its
+   heal. Only this span counts as time under a fault. The `possible` span runs from the request to inject the fault to
+   the proof that it was healed. Only this span can excuse a symptom.
 
-3. There is one table of excuses (`excuses.py`). A row names symptoms, the harm that can cause them, how far this harm
-   reaches, and when the excuse ends. No row names a fault. The user's `tolerance` adds rows.
+3. There is one table of excuses (`excuses.py`). An excuse is a rule that accepts a symptom as an expected result of a
+   fault. A row names symptoms, the harm that can cause them, on which nodes this harm must be, and when the excuse
+   ends. No row names a specific fault. The user's `tolerance` adds rows.
 
-4. A checker describes what it sees as a symptom, and asks the table. What no row excuses counts:
+4. A checker describes what it sees as a symptom, and looks it up in the table. Without an excuse, the verdict is:
 
        errors.py                  an operation has failed                     unknown
        outages.py                 clients have waited longer than the limit   invalid

@@ -1,17 +1,20 @@
 """Reads the convergence times: how long the replicas needed after each heal until all of them agreed.
 
-A time begins when the last fault has really ended. It ends when every replica has each write that was acknowledged before,
-or a successor (harness/core/rounds/heal_timer.py). If the next fault comes first, the time is "cut short".
+A convergence time begins when the last active fault has ended. It ends when every replica has each write that was
+acknowledged before then, or a later version of it (harness/core/rounds/heal_timer.py). If the next fault begins first,
+the measurement is "cut short".
 
-Most databases do not show which writes a replica has. The harness can then only compare "quiet" replicas, after each round.
-If clients went on writing after the heal, that time begins with their last write (harness/core/rounds/stopwatch.py).
-Such a time also stands in for the last heal of a round if that heal could not be measured.
+Most databases do not show which writes a replica has. The harness can then only compare the replicas after each round,
+while no client writes. This module calls such a comparison "quiet". If clients kept writing after the heal, its time
+begins at their last write (harness/core/rounds/stopwatch.py). The quiet comparison is also used if the last heal of a
+round could not be measured.
 
-Each time has two bounds: replicas still differed at the lower one, and agreed at the upper one. The harness records them
-as an observation `convergence`.
+Each time has two bounds: replicas still differed at the lower one, and agreed at the upper one. The harness records
+them as an observation `convergence`.
 
-`measure` reads the comparison at the end of the run, which begins with the phase `recovery`. Older histories have no other
-time. The built-in store shows a digest of each token range there. For any other database, the harness reads every key
+`measure` reads the comparison at the end of the run, which begins with the phase `recovery`. Older histories have only
+this comparison. The built-in store reports a digest of each token range for it. For any other database, the harness
+reads every key
 through every node, and records the result as an observation `agreement`.
 """
 
@@ -31,7 +34,7 @@ CURVE_MAX = 200
 """The maximum number of points in `Agreement.curve`."""
 
 MOMENT_NS = 5_000_000_000
-"""How long replicas that have already agreed may differ again."""
+"""Replicas that have agreed may differ again for this long, and their agreement still counts."""
 
 
 OBSERVATION = "convergence"
@@ -41,7 +44,7 @@ After = Literal["heal", "write"]
 
 
 class Last(msgspec.Struct, frozen=True):
-    """The replica that came last, or that was still behind."""
+    """The replica that caught up last, or that was still behind at the end."""
 
     node: str
     key: str
@@ -55,9 +58,9 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     round: int
     began_ns: int
     after: After
-    """What the time counts from."""
+    """Whether the time counts from the heal, or from the last write of the clients."""
     is_quiet: bool = True
-    """Whether only quiet replicas were compared."""
+    """Whether the replicas were compared only while no client was writing."""
     is_measured: bool = True
     """False if a node did not show its writes in time, or if the round has ended without a complete heal."""
     is_cut_short: bool = False
@@ -66,7 +69,7 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     upper_ns: int | None
     """None if the replicas were never seen to agree."""
     followed_ns: int = 0
-    """How long the harness followed the heal."""
+    """How long the harness kept comparing the replicas after the heal."""
     unit: Unit
     nodes: tuple[str, ...]
     """The nodes that were compared."""
@@ -88,7 +91,10 @@ class Bounds(msgspec.Struct, frozen=True, kw_only=True):
     siblings: int | None = None
     """The number of keys that had several values after the round. None if no key was read."""
     came_last: str = ""
-    """Names the node and the key that came last, and what repaired it. Empty as far as that is unknown."""
+    """Names the node and the key that caught up last, and the mechanism that repaired it.
+
+    Omits the parts that are unknown.
+    """
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
@@ -125,15 +131,18 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     """The number of keys or token ranges that differed at each time."""
     after: After = "heal"
     is_quiet: bool = True
-    """Whether the times only compare quiet replicas. A replica may then have lagged for longer while clients wrote."""
+    """Whether the replicas were compared only while no client was writing.
+
+    Under load, a replica may then have lagged longer.
+    """
     rounds: tuple[Bounds, ...] = ()
-    """One for each heal that was not cut short. For quiet replicas, one for each round."""
+    """One entry for each heal that was not cut short. If `is_quiet`, one entry for each round."""
     cut_short: tuple[Bounds, ...] = ()
     """The heals after which the next fault came first. They have only a lower bound."""
 
     @property
     def came_last(self) -> str:
-        """Says what came last in the slowest round, such as "n3 got k17 last, by a hint". Empty if that is unknown."""
+        """Names the replica that caught up last in the slowest round, such as "n3 got k17 last, by a hint". Empty if unknown."""
         slowest = max(
             self.rounds, key=lambda each: (each.upper is None, each.upper or each.lower), default=None
         )
@@ -141,7 +150,7 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def slower_cut_short(self) -> Bounds | None:
-        """The slowest heal that was cut short, if it has already taken longer than all others."""
+        """The slowest heal that was cut short, if its lower bound exceeds all completed convergence times."""
         slowest = max(self.cut_short, key=lambda each: each.lower, default=None)
         return slowest if slowest and self.seconds is not None and slowest.lower > self.seconds else None
 
@@ -170,7 +179,7 @@ def rounds(history: History) -> list[tuple[Operation, Round]]:
 def measure_rounds(history: History, limit_seconds: float | None) -> list[Measured]:
     """Returns the convergence time of each heal, or else of each round. Raises Undecidable if one of them is damaged.
 
-    The last round has a second time if the comparison of all keys at the end has found a difference. That time counts.
+    If the final comparison of all keys found a difference, the last round has two quiet times. The second one is used.
     """
     heals: list[Measured] = []
     quiet: dict[int, Measured] = {}
@@ -214,7 +223,7 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
 
 
 def list_doubts(history: History, limit_seconds: float | None) -> list[str]:
-    """Describes the heals without an upper bound that may have broken the limit unseen."""
+    """Describes the heals after which the replicas were not measured well enough to tell whether they converged in time."""
     if limit_seconds is None:
         return []
     times = [time for _, time in read_observations(history, OBSERVATION, RoundTime)]
@@ -240,7 +249,10 @@ def _find_last_heals(times: Iterable[RoundTime]) -> dict[int, RoundTime]:
 def _find_seen(
     history: History, settles: Sequence[Operation], snapshot: Operation, time: RoundTime
 ) -> dict[str, Any]:
-    """Returns what the harness saw at the end of a time's round. A window of a run may begin with any round."""
+    """Returns the evidence of the settle step that ended the round of `time`, or {} if the history does not contain it.
+
+    It matches by position and not by round number, because a window of a long run may begin with any round.
+    """
     if time.is_quiet:
         at = bisect_left(settles, snapshot.index, key=lambda op: op.index) - 1
         return seen_after(settles[at]) if at >= 0 and snapshot.index < settles[at].end else {}

@@ -73,8 +73,7 @@ STOPPED_NS = 60_000_000_000
 KINDS = ("ok", "fail", "info")
 
 Shares = dict[str, dict[str, Any]]
-"""Maps each group of operations, such as a phase, to the number of operations with each outcome, and to the share that
-succeeded."""
+"""Maps each group of operations, such as a phase, to its number of operations with each outcome, and to its success rate."""
 
 
 class Availability(Checker):
@@ -278,7 +277,10 @@ def _explain_little_load(history: History, load: _Load) -> Proof | None:
 
 
 def lacks_more_than_successes(history: History) -> bool:
-    """Whether faults have left `load` open for a reason that a run without them cannot make up for."""
+    """Whether the run ended early, or a kind of operation stopped working.
+
+    The obligation `load` is then unmet for a reason that another run without faults cannot make up for.
+    """
     return bool(_ended_early(history) or _stopped_working(history))
 
 
@@ -315,9 +317,9 @@ def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[st
 
 
 def _is_proved_by_rounds(history: History, windows: list[tuple[int, int]]) -> bool:
-    """Whether clients were served before each round, and have tried during the faults.
+    """Whether the run consists of rounds, and clients sent at least one request while a fault was active.
 
-    Faults may leave no chance to any operation. Those before and after the faults then prove the load.
+    A fault may make every operation fail. In such a run, the successes before and after the faults prove the load.
     """
     config = history.header.config
     if config.get("rounds") != 0 or config.get("faults") or not timeline_of(history).settles:
@@ -354,7 +356,10 @@ def _ended_early(history: History) -> str:
 
 
 def _explain_late_injection(history: History) -> str:
-    """Says that every fault came after the clients had stopped. The machine is then to blame, and not the database."""
+    """Returns an explanation if every fault took effect after the clients had stopped, or else "".
+
+    The cause is then a slow test machine, and not the database.
+    """
     faults = [op for op in timeline_of(history).faults if op.type == "ok"]
     reasons = [explain_lateness(history, op) for op in faults]
     if not (reasons and all(reasons)):
@@ -367,7 +372,7 @@ def _explain_late_injection(history: History) -> str:
 def _stopped_working(history: History) -> str:
     """Names a kind of operation that stopped succeeding during a run in windows, as writes do in a full database.
 
-    Shares cannot show this, because a long run has many earlier successes, and failing clients slow down.
+    Success rates cannot show this, because a long run has many earlier successes, and failing clients slow down.
     """
     heal = history.phases.get("heal")
     if heal is None or not history.header.windows:
@@ -396,7 +401,8 @@ def _stopped_working(history: History) -> str:
 def _silent(final: Mapping[Any, list[Operation]]) -> dict[str, str]:
     """Returns the nodes that answered none of the final reads, although every key was read through them.
 
-    Each has its last error, or "" if it refused the read in the way that its client expects, as a standby does.
+    Maps each node to its last error. The error is "" if the node refused the read in a way that its client expects, as
+    a standby does.
     """
     reads = [op for tries in final.values() for op in tries]
     last = {op.node: op.complete for op in reads if op.node and str(op.process).startswith(f"{READER}-")}
@@ -409,7 +415,7 @@ def _silent(final: Mapping[Any, list[Operation]]) -> dict[str, str]:
 
 
 def _unread(history: History, served: Mapping[str, list[Operation]]) -> str:
-    """Says that clients only overwrote their keys. The final reads then show nothing but the last writes."""
+    """Returns an explanation if clients only overwrote their keys, or else "". The final reads then check only the last writes."""
     guarantees = history.header.guarantees
     is_overwritten = guarantees.get("linearizability") and not guarantees.get("lost_writes")
     if history.header.simulated or not is_overwritten or [f for f in served if served[f]] != ["put"]:
@@ -508,7 +514,7 @@ def _of(seen: dict[str, Any], f: str = "") -> str:
 
 
 TESTED_AFTERWARDS = Harm.DOWN | LOSES_DATA | Harm.REFUSING | Harm.UNDECLARED
-"""These harms may leave clients no chance, and show in what the nodes do after the heal."""
+"""These harms may make every operation fail while they last. So the operations after the heal also count as their test."""
 
 
 def fault_windows(history: History) -> list[tuple[int, int]]:

@@ -82,7 +82,7 @@ NEAR_NS = 10_000_000_000
 
 
 HELPER_NS = 2_000_000_000
-"""A child that ends sooner is a helper, such as `grep`. One that lives longer is a worker."""
+"""A child process that ends within this time is a helper, such as `grep`. One that lives longer is a worker."""
 
 
 class Seen(NamedTuple):
@@ -170,7 +170,10 @@ class _Node:
     def __init__(
         self, history: History, excuses: Excuses, node: str, matches: list[Match], up: str | None
     ) -> None:
-        """`up` shows that the node was back at the end. It is None if the history does not record this."""
+        """`up` describes the evidence that the node was running at the end.
+
+        It is "" if there is no such evidence, and None if the history does not record it.
+        """
         self._up = up
         self._history = history
         self._node = node
@@ -181,7 +184,7 @@ class _Node:
         self._doubts: list[str] = []
         self._caused = 0
         self.crashes: dict[tuple[str, bool], Anomaly] = {}
-        """The first crash of each origin, with a gap and without one."""
+        """The first crash for each origin. An exit that has a `gap` is kept separately from one that has none."""
         self.excepted: list[str] = []
         self.unjudged: list[str] = []
 
@@ -241,9 +244,10 @@ class _Node:
         self.crashes.setdefault((crash.origin, bool(seen.exit.gap)), crash)
 
     def _add_early(self, seen: Seen, said: list[Match], *, is_final: bool) -> None:
-        """Before the run, a program may give up because a peer is not up yet. It must then run again.
+        """Judges an exit before the run began.
 
-        Its log must name this cause if it has a stack trace, or if all nodes had answered.
+        A program may exit then because a peer is not up yet, but it must be running again afterwards. If the exit has a
+        stack trace, or if all nodes had already answered, the log must name the missing peer as the cause.
         """
         ended = seen.exit
         if ended.how in (REPLACED, MANAGED) or (ended.is_job and ended.how == FINISHED):
@@ -283,9 +287,10 @@ class _Node:
             )
 
     def _add_managed(self, ended: Exit) -> None:
-        """A manager may stop its server because of a fault on any node, for example to follow a new leader.
+        """Judges the exit of a server whose parent process manages it.
 
-        A program counts as a manager only if some server of this run was started again.
+        A manager may stop its server because of a fault on any node, for example to follow a new leader. The parent
+        counts as a manager only if some server of this run was started again.
         """
         has_manager = any(each.how == REPLACED for each in list_exits(self._history))
         what = "exited" if ended.how == MANAGED else "was replaced"
@@ -298,7 +303,11 @@ class _Node:
             self._doubts.append(f"{what}, and only its parent knows why: read its log")
 
     def _may_end(self, ended: Exit, alarm: Match | None) -> bool:
-        """Whether a service without faults may have finished, or may be a client that has given up under a fault."""
+        """Whether the exit of a service that gets no faults may be harmless.
+
+        It may be harmless if its status is 0, or if the service is a job that gave up during or soon after a fault, and
+        did not crash.
+        """
         is_quiet = ended.how not in FATAL_SIGNALS and (alarm is None or alarm.kind == "last")
         return ended.how == FINISHED or (ended.is_job and is_quiet and _follows_fault(self._excuses, ended))
 
@@ -325,7 +334,11 @@ class _Node:
 
 
 def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anomaly]:
-    """If the run never began after a crash in a first start, adds this to the crashes. If no node has exited, it is a hang."""
+    """Handles a run that never began because sunder crashed a node during its first start.
+
+    Adds this fault and some advice to the message of each crash. If there is no crash, reports each node that hangs as
+    `no-start`. For all other runs, returns `crashes` unchanged.
+    """
     faults = [op for op in history.first_crashes if op.type == "ok"]
     if history.phases or not faults:
         return crashes
@@ -354,7 +367,10 @@ def _explain_failed_start(history: History, crashes: list[Anomaly]) -> list[Anom
 
 
 def _list_missed_crashes(history: History) -> list[Proof]:
-    """Each crash in a first start must happen if the user has written it. The seed's choices may come after the start's end."""
+    """Marks a node as untested if the user listed a crash during its first start, and this crash was not injected.
+
+    Crashes that the seed chose are not required, because their time may lie after the end of the start.
+    """
     written = history.first_crashes if history.header.config.get("faults") else ()
     return [
         mark_untested(f"node:{node}", f"{op.f} was not injected, because {op.error}")
@@ -365,7 +381,10 @@ def _list_missed_crashes(history: History) -> list[Proof]:
 
 
 def _find_replacement(history: History, node: str) -> Operation | None:
-    """Returns the first replacement of a broken node. Unlike a planned fault, it is inside the step that ends a round."""
+    """Returns the first step in which sunder replaced the node because it was broken.
+
+    Unlike a planned fault, such a step is a child of the step that ends a round.
+    """
     own = (
         each.cause for each in timeline_of(history).select(Harm.MEMBERS | Harm.WIPED) if each.subject == node
     )
@@ -373,7 +392,7 @@ def _find_replacement(history: History, node: str) -> Operation | None:
 
 
 def _is_part_of(child: Exit, ended: Exit) -> bool:
-    """Whether a child has ended together with a program of its node, whose exit is judged in its place."""
+    """Whether a child process ended together with a program of its node. Only the program's exit is then judged."""
     is_near = child.running_ns <= ended.at_ns and ended.running_ns <= child.at_ns
     is_own = not ended.cause and ended.how not in (REPLACED, MANAGED, LOOPED)
     return is_near and (child.how == ended.how or (is_own and child.how not in FATAL_SIGNALS))
@@ -413,7 +432,7 @@ def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
 
 
 def _excuse_exit(excuses: Excuses, ended: Exit, said: list[Match]) -> Cover | None:
-    """Returns what allows a node to give up. `said` has the lines of this process."""
+    """Returns the cover that excuses an exit, or None. `said` has the matching log lines of this process."""
     alarm, signal = _alarm_before(ended, said), FATAL_SIGNALS.get(ended.how)
     kinds = [*logs.classify_alarm(alarm)] if alarm else [Kind.PANIC]
     has_panicked = alarm is not None and (alarm.is_alarm or bool(alarm.where))
@@ -421,7 +440,7 @@ def _excuse_exit(excuses: Excuses, ended: Exit, said: list[Match]) -> Cover | No
         kinds[0] = Kind.PLAIN_EXIT
     if signal in (None, "SIGABRT"):
         kinds.append(Kind.ALARM)
-    else:  # a segmentation fault is no decision to give up, whatever the log has said before
+    else:  # a segmentation fault is never a deliberate exit, whatever the log said before
         kinds = [Kind.PANIC] if Kind.PANIC in kinds else []
     # A node gives up when it begins its report, however long it then takes to exit.
     began_ns = (
@@ -519,7 +538,8 @@ def _read_exits(history: History) -> tuple[list[Seen], Processes]:
     records = [(probe, read_observation(probe, Processes)) for probe in select_records(history, "processes")]
     if not records:
         raise Undecidable("the nodes' processes were not observed")
-    # The first record of an exit is its witness, so that a later error of sunder does not excuse it.
+    # The witness is the first record of the exit. A later record could lie after an error of sunder, which would cast
+    # doubt on the crash.
     probes = reversed(history.select_observations("processes"))
     first = {(e.node, e.at_ns): probe for probe in probes for e in read_observation(probe, Processes).exits}
     return [Seen(each, first[each.node, each.at_ns]) for _, seen in records for each in seen.exits], records[

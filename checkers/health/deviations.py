@@ -1,7 +1,8 @@
 """Finds the anomalies that sunder may have caused, by stopping or starting a node in a way that the user did not ask for.
 
-A deviation explains a crash of its own node until this node has served again. A kill also explains later damage to the
-data, unless the user has asked for kills anyway. What is explained stays open, so a deviation never makes a run valid.
+Such an action is called a deviation. It may explain a crash of the same node, until this node serves again. If it
+killed the node, it may also explain later damage to the data, unless the user asked for kills anyway. An anomaly that
+is explained in this way leaves its obligation unmet, so a deviation never makes a run valid.
 """
 
 from collections.abc import Iterator
@@ -21,13 +22,16 @@ from sunder.nemeses.process import Stop
 
 
 class Doubt(NamedTuple):
-    """What one deviation puts in doubt."""
+    """Describes which anomalies one deviation may have caused."""
 
     deviation: Deviation
     damaged_from: int
-    """The event from which on data may be damaged."""
+    """The index of the event after which the deviation may have damaged data. NEVER if it cannot have done so."""
     faults: frozenset[int]
-    """The last fault before each exit that the deviation explains. Crashes and alarms have it as their context."""
+    """For each exit that the deviation explains, the index of the last fault before it.
+
+    Crashes and alarms list that fault in their `context`, and are matched by it.
+    """
 
     @property
     def text(self) -> str:

@@ -33,7 +33,7 @@ WAIVE = "change the client's method `digest`, or remove it with `digest = None`"
 
 
 class Digest(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a node has answered. It is the value of the observation `member-digest`."""
+    """One node's answer to `digest`. It is the value of the observation `member-digest`."""
 
     digest: str = ""
     """Empty if the node gave none."""
@@ -55,7 +55,7 @@ class Loop(msgspec.Struct, frozen=True):
     count: int
     position: int
     ahead: int
-    """The position of the others."""
+    """The position of a member that was further ahead."""
     seconds: float
 
 
@@ -65,7 +65,7 @@ class Catchup(msgspec.Struct, frozen=True, array_like=True):
     at_seconds: float
     """When the comparison got its first answer, since the start of the run."""
     seconds: float | None
-    """How long the member took. 0 if its first answer was right, and None if none was."""
+    """How long the member took to catch up. 0 if it had caught up in its first answer, and None if it never did."""
     first: int | None
     last: int | None
     """The positions in its first and its last answer."""
@@ -231,7 +231,8 @@ def _find_differences(
             others = [other for other in still if still[other].said == usual]
             proof = [since[others[0]], still[others[0]]]
         else:
-            # The other members may never stand still. They prove enough if they were further ahead long ago.
+            # The digests of the other members may keep changing. It is then enough that one of them was ahead of this
+            # node at least `limit_ns` earlier.
             proof = [
                 each
                 for other, own in answered.items()
@@ -255,7 +256,7 @@ def _find_differences(
 
 
 def _find_last_change(own: Sequence[_Answer]) -> _Answer:
-    """Returns the answer since which a node has always said the same."""
+    """Returns the first answer in the node's final series of identical answers."""
     return own[max((at + 1 for at, each in enumerate(own) if each.said != own[-1].said), default=0)]
 
 

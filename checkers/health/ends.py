@@ -1,4 +1,4 @@
-"""The ways in which an excuse can end. Each row of the table has one."""
+"""The rules for when an excuse ends. Each row of the table in `excuses.py` uses one."""
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
@@ -15,7 +15,7 @@ AFTERMATH_SECONDS = 10
 """After a heal, nodes may need this long for elections and new connections."""
 
 AT_ONCE_SECONDS = 1
-"""A node that still runs this long after an error has carried on, even if no client has noticed."""
+"""A node that still runs this long after a file error counts as having survived it, even if no client saw it work."""
 
 COMMAND_SECONDS = 5
 """The maximum time from a call of a user's fault until the exit that it causes."""
@@ -39,7 +39,10 @@ def _from_request(text: str, find_end_ns: FindEnd) -> End:
 
 
 def _from_error(text: str, *find_ends_ns: FindEnd) -> End:
-    """A file error may come long after its request, and it concerns only the process that has met it."""
+    """Returns a rule whose span begins at the file error, and ends at the node's next restart or at the earliest of `find_ends_ns`.
+
+    A file error may occur long after the nemesis requested it, and it affects only the process that got it.
+    """
 
     def list_spans(timeline: FaultTimeline, episode: Episode) -> Iterator[Span]:
         restart_ns = timeline.find_start(episode.subject, episode.cause.end_ns + 1).begin_ns
@@ -67,7 +70,10 @@ def _find_error_ns(timeline: FaultTimeline, episode: Episode) -> int:
 
 
 def _find_carrying_on_ns(timeline: FaultTimeline, episode: Episode) -> int:
-    """Returns when a node had shown that it goes on: it has passed the error to a client, or has accepted a later write."""
+    """Returns when the node showed that it had survived a file error.
+
+    That is when it passed the error to a client or accepted a later write, and at most AT_ONCE_SECONDS after the error.
+    """
     error_ns, operations = _find_error_ns(timeline, episode), timeline.history.client
     found_ns = error_ns + AT_ONCE_SECONDS * SECOND
     first, last = (
@@ -85,7 +91,10 @@ def _find_carrying_on_ns(timeline: FaultTimeline, episode: Episode) -> int:
 
 
 def _find_later_write_ns(timeline: FaultTimeline, episode: Episode) -> int:
-    """Returns when a node had accepted a write so long after its error that it was not shutting down."""
+    """Returns when the node first accepted a write that began at least AT_ONCE_SECONDS after its file error.
+
+    Such a write shows that the node was not shutting down.
+    """
     operations, since_ns = (
         timeline.history.client,
         _find_error_ns(timeline, episode) + AT_ONCE_SECONDS * SECOND,

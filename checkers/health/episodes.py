@@ -1,4 +1,4 @@
-"""The timeline of a run: which harm each fault, exit and maintenance operation has done to whom, and for how long.
+"""The timeline of a run: which harm each fault, exit and maintenance operation did to each node or client, and when.
 
 This is the only place that pairs the faults of a history with their heals. A fault ends on each of its nodes separately.
 """
@@ -55,11 +55,11 @@ from sunder.nemeses.fault import (
 from sunder.nemeses.harm import HARM, Harm, read_harm
 
 EXIT = "exit"
-"""Stands for the family if a node has exited by itself. The checker `crashes` judges that."""
+"""The family of an episode in which a node exited by itself. The checker `crashes` judges the exit."""
 
 
 class Span(NamedTuple):
-    """A time of the run, with both of its ends."""
+    """A time interval of the run. Both ends are inclusive."""
 
     begin_ns: int
     end_ns: int
@@ -70,7 +70,10 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Episode:
-    """One cause on one node or client. A fault on links has an episode for each of their ends."""
+    """The period in which one fault or other cause affects one node or client.
+
+    A fault on network links has one episode for each node at the end of such a link.
+    """
 
     cause: Operation
     """The fault, or the observation that shows another cause."""
@@ -78,20 +81,26 @@ class Episode:
     subject: Subject
     harm: Harm
     possible: Span
-    """From its request to its proved heal. Only this excuses anything."""
+    """From the request to inject the fault until the proof that it was healed. Only this span can excuse a symptom."""
     certain: Span | None = None
-    """From its proved effect to the start of its heal. Only this counts as time under the fault."""
+    """From the proof that the fault took effect until its heal began. Only this span counts as time under the fault."""
     heal: type[Heal] | None = None
     """The kind of heal that it needs. None if it ends by itself."""
     endings: tuple[Operation, ...] = ()
-    """The steps that have tried to end it, up to the first that did: heals, or a fault that has replaced it."""
+    """The steps that tried to end the episode, up to the first that succeeded.
+
+    Each is a heal, or a fault that replaced this one.
+    """
     ended_by: Operation | None = None
-    """The last of them, if it has succeeded."""
+    """The last step in `endings`, if it succeeded."""
     remains: str = ""
-    """What the last heal has left of the fault, if none has succeeded."""
+    """Describes the part of the fault that was still in place after the last heal. Empty if a heal succeeded."""
     heal_began_ns: int = NEVER
     similar_families: frozenset[str] = field(default_factory=frozenset[str])
-    """The families whose declared exits also apply to it, including its own."""
+    """An exit that the user expects under one of these fault families is also expected in this episode.
+
+    Includes `family`.
+    """
 
     def __str__(self) -> str:
         name = name_of(self.cause) if self.cause.process == NEMESIS else self.family
@@ -118,18 +127,24 @@ def is_fault(step: Operation) -> bool:
 
 
 class FaultTimeline:
-    """The episodes of a history, and the later events with which excuses end. Get it from `timeline_of`."""
+    """The episodes of a history, and queries for the events that end an excuse, such as a restart.
+
+    Use `timeline_of` to get it.
+    """
 
     def __init__(self, history: History) -> None:
         self.history = history
         self.steps = [op for op in history.nemesis if op.possible]
-        """All that the nemesis may have done, in the order of the requests."""
+        """The nemesis operations that took effect or may have taken effect, in the order of their invocations."""
         self.settles = [op for op in self.steps if op.f == SETTLE]
         self.faults = [*filter(is_fault, self.steps)]
         self.causes = [*(op for op in history.first_crashes if op.possible), *self.faults]
-        """The faults, after the crashes in a first start. Use these to explain a failure, and `faults` to prove a test."""
+        """The crashes injected while the nodes first started, followed by `faults`.
+
+        Use this list to explain a failure. Use `faults` to prove that the run tested something.
+        """
         self._subjects = {op.index: list_subjects(op) for op in (*self.causes, *self.steps)}
-        """None stands for all nodes."""
+        """Maps the index of each step to the nodes or clients that it targets. None stands for all nodes."""
         self._episodes = {op.index: [*self._follow(op)] for op in self.causes}
         self.injected = [each for own in self._episodes.values() for each in own]
         """The episodes of all causes, in order."""
@@ -147,11 +162,14 @@ class FaultTimeline:
         return next((each.harm for each in self.episodes_of(fault)), Harm(0))
 
     def select(self, harm: Harm) -> list[Episode]:
-        """Returns the episodes of the faults that do some of this harm."""
+        """Returns the episodes of the faults that have at least one of the flags in `harm`."""
         return [each for each in self.injected if each.harm & harm]
 
     def find_heal(self, fault: Operation) -> Operation | None:
-        """Returns the step that has ended a fault on its last node, or that has tried so last. None if it was never healed."""
+        """Returns the last step that ended the fault on one of its nodes, or tried to.
+
+        None if some node got no such step.
+        """
         own = self.episodes_of(fault)
         if not all(each.endings for each in own):
             return None
@@ -168,7 +186,10 @@ class FaultTimeline:
         return self.settles[at] if at < len(self.settles) else None
 
     def find_start(self, node: Subject, since_ns: int) -> Span:
-        """Returns the time in which sunder next started a new process on a node. Both ends are NEVER if it did not."""
+        """Returns the span of sunder's first start of a process on the node since `since_ns`.
+
+        Both ends are NEVER if there was none.
+        """
         starts = self._starts.get(node, [])
         for start in starts[bisect_left(starts, since_ns, key=_completed_ns) :][:1]:
             return Span(start.invoke.time, self._find_healed_ns(start, node))
@@ -186,7 +207,7 @@ class FaultTimeline:
             (op.end_ns for op, state in later if node not in (*state.processes, *state.silent)), NEVER
         )
 
-    # The builder
+    # Building the episodes
 
     def _follow(self, fault: Operation) -> Iterator[Episode]:
         """Yields the episodes of one fault."""
@@ -307,7 +328,10 @@ class FaultTimeline:
         return [each for each in self.select(Harm.WIPED) if each.certain]
 
     def _list_exits(self) -> Iterator[Episode]:
-        """A node that has exited is away until sunder starts it, or until it is seen to be back without that."""
+        """Yields an episode for each exit that sunder did not cause.
+
+        It ends when sunder restarts the node, or the node serves again.
+        """
         for ended in (each for each in list_exits(self.history) if not each.cause):
             start = self.find_start(ended.node, ended.at_ns + 1)
             end_ns = min(start.end_ns, self.find_return_ns(ended.node, ended.at_ns))
@@ -365,5 +389,5 @@ def _list_started(step: Operation) -> list[str]:
 
 
 def _finds_ring_settled(change: Operation) -> bool:
-    """Whether all nodes had completed the earlier changes of the members before this one."""
+    """Whether all nodes had completed the earlier membership changes when this change began."""
     return {str(as_mapping(ring).get("phase")) for ring in seen_before(change).values()} == {"settled"}

@@ -1,13 +1,13 @@
-"""Accounts for every operation that did not succeed: it is judged, or explained by a fault, or open.
+"""Assigns every operation that did not succeed to a category, called its account: judged, explained or open.
 
-An error counts by its class (history/errors.py). A failed read shows nothing, so it can hide any wrong answer.
-The obligation `errors` is met only if nothing is open.
+The account depends on the class of the error (history/errors.py). Failures matter because a failed read returns no
+value, so it can hide a wrong answer. The obligation `errors` is met only if no operation is open.
 
-* Judged: the database has refused a change, or has answered that a condition is false. Checkers hold it to that.
-  A series of refusals needs a cause too, unless the change has a condition.
-* Explained: a fault that can cause this error on this node has been injected since the client's last success (excuses.py). Or
-  other clients were in its way. Or it has not been served yet, as on a standby, which `load` and `formation` judge.
-  Or the user knows the error.
+* Judged: the database refused a change, or answered that a condition is false. Other checkers verify that answer. A
+  long series of refusals also needs a fault as its cause, unless the change has a condition.
+* Explained: one of the following is true. A fault that can cause this error on this node was active since the client's
+  last success (excuses.py). The operation conflicted with other clients. The client has not been served yet, as on a
+  standby (`load` and `formation` judge that). The user listed the error in `known_errors`.
 * Open: everything else. No fault explains a client that exits, or that cannot read the answer of a running node.
 """
 
@@ -47,12 +47,15 @@ from sunder.history.op import MAINTENANCE, Header, Process, is_auditor
 OBLIGATION = "errors"
 
 JUDGED, OPEN, UNSERVED, CONFLICT, KNOWN = "judged", "open", "not yet served", "conflict", "known"
-"""The accounts besides those of the families of faults."""
+"""The fixed accounts. In addition, each family of faults has an account for the failures that it explains."""
 
 
 PLAIN_WRITES = ("put", "add", "enqueue", "send")
 REFUSALS_MAX = 4
-"""A race may refuse a plain write. If one client meets more refusals in a row, the database does not serve it."""
+"""A plain write may be refused because of a race.
+
+More refusals in a row than this, for one client, need a fault as their cause.
+"""
 
 OF_CLIENT: dict[ErrorClass, str] = {
     "client-exited": "Let the client answer with an error, and pass on whatever the database returns",
@@ -76,7 +79,7 @@ SHOWN_MAX = 10
 
 
 class Entry(NamedTuple):
-    """Operations that are booked together."""
+    """A group of failed operations with the same account, function and error."""
 
     account: str
     f: str
@@ -113,12 +116,15 @@ class Ledger:
         ]
 
     def _rank(self, entry: Entry) -> tuple[bool, bool, int]:
-        """An open defect comes first, however rare it is. Other errors may be a matter of chance."""
+        """The sort key: open errors first, and among them those in DEFECTS, however rare.
+
+        Ties go to the more frequent error.
+        """
         is_open = entry.account == OPEN
         return not is_open, not (is_open and entry.error_class in DEFECTS), -self.counts[entry]
 
     def prove(self, succeeded: Scope) -> Proof:
-        """`succeeded` covers the other operations of the clients."""
+        """Returns the proof of the obligation `errors`. `succeeded` is the scope of the operations that succeeded."""
         sums, scope = (
             self.sum_accounts(),
             succeeded.counting(succeeded.count + self.counts.total(), "operations"),
@@ -154,7 +160,7 @@ class Ledger:
 
 
 def find_read_broken_by_maintenance(history: History) -> Operation | None:
-    """Returns a failed read that only maintenance explains, although its error speaks of no busy or absent node."""
+    """Returns a failed read that only maintenance explains, and whose error is not in TRANSIENT. None if there is none."""
     excuses = Excuses(history)
     for op, account in _Bookkeeper(history, excuses).book():
         if account == MAINTENANCE and op.f in ("get", "read") and op.error_class not in TRANSIENT:
@@ -176,7 +182,11 @@ def is_too_general(words: str) -> bool:
 
 
 def is_known(header: Header, op: Operation) -> bool:
-    """Words that were meant for a milder error must hide no defect. So they must name one, or be its whole text."""
+    """Whether the user listed the operation's error in `known_errors`.
+
+    Usually, a substring matches. For an error class in DEFECTS, the user's text must itself classify as a defect, or be
+    the whole error. This keeps a text that was meant for a milder error from hiding a defect.
+    """
     known = header.known_errors or ()
     if op.error_class not in DEFECTS:
         return any(words in op.error for words in known)
@@ -187,7 +197,10 @@ def is_known(header: Header, op: Operation) -> bool:
 
 
 def _is_same_error(first: str, second: str) -> bool:
-    """Numbers may differ, such as that of a page. But in a text with hardly any words, they are the error's code."""
+    """Whether two error texts are equal except for their numbers, such as a page number.
+
+    A text with fewer than three words must match exactly, because its numbers are probably the error code.
+    """
     has_words = sum(word.isalpha() for word in first.split()) >= 3
     is_alike = generalize(first) == generalize(second) and classify_text(first) == classify_text(second)
     return first == second or (has_words and is_alike)
@@ -210,7 +223,7 @@ def _is_judged(op: Operation, kind: str) -> bool:
 
 
 def is_conflict(op: Operation) -> bool:
-    """Whether other clients are the cause: they hold the lock, or their transactions have won."""
+    """Whether the operation failed because of other clients: they held the lock, or their transactions won a conflict."""
     if op.f == "acquire":
         return op.error_class not in (*UNSENT, "disconnected", "unavailable")
     return op.error_class == "conflict" and op.f not in PLAIN_READS
@@ -226,7 +239,7 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
         SYMPTOMS.get(error_class, (Kind.OTHER_ERROR,)),
     )
     if error_class == "client-killed":
-        # It may have several connections, so a success says nothing about the others.
+        # The client may have several connections, so a success on one says nothing about the others.
         replaced = history.once(_list_replacements).get(_identify_connection(history, op), [])
         served_ns = max((each.invoke.time for each in replaced if each.index < op.index), default=0)
     elif error_class not in DEFECTS and may_need_lock(history, op):
@@ -236,7 +249,7 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
 
 
 def _list_replacements(history: History) -> dict[tuple[Process, str | None], list[Operation]]:
-    """Returns for each connection the operations after which its client has opened it anew."""
+    """Returns, for each connection, the operations after which the client reconnected."""
     found: dict[tuple[Process, str | None], list[Operation]] = {}
     for op in history.client:
         if op.error_class == "client-killed" if op.f == "watch" else op.type == "info":
@@ -245,7 +258,10 @@ def _list_replacements(history: History) -> dict[tuple[Process, str | None], lis
 
 
 def _identify_connection(history: History, op: Operation) -> tuple[Process, str | None]:
-    """A client's streams from a node have a connection of their own, which outlasts the others."""
+    """Returns a key for the operation's connection.
+
+    A client's watches on a node use a separate, longer-lived connection.
+    """
     return identify_client(history.header, op.process), op.node if op.f == "watch" else None
 
 
@@ -267,7 +283,7 @@ class _Bookkeeper:
         self._serving: dict[tuple[str | None, str], int] = {}
         """The event at which each node first served each kind of operation."""
         self._served_ns: dict[Asker, int] = {}
-        """When the last success began."""
+        """When the last successful operation of each client and kind began."""
         self._streams_ns: dict[tuple[Process, object], int] = {}
         """When each client has opened the stream of each key."""
         self._refusals = Counter[Asker]()
@@ -297,7 +313,11 @@ class _Bookkeeper:
             self._streams_ns[asker[0], op.key] = op.invoke.time
 
     def _note_failure(self, op: Operation, asker: Asker) -> int:
-        """Returns the earliest time of its cause. A client notices the end of a stream only after all that came before."""
+        """Updates the counters for a failed operation, and returns the earliest time at which its cause may lie.
+
+        For a broken watch, this goes back to the opening of the stream. A client notices the break only after it has
+        read all earlier events.
+        """
         since_ns, stream = self._served_ns.get(asker, 0), (asker[0], op.key)
         if op.f in PLAIN_WRITES and not (
             op.index in self._losers or is_answer(op) or op.error_class == "wrong-role"
@@ -310,7 +330,10 @@ class _Bookkeeper:
         return since_ns
 
     def _choose_account(self, op: Operation, asker: Asker, since_ns: int) -> str:
-        """Returns "" if nothing explains the failure of a client that has not been served yet."""
+        """Returns the account of a failed operation.
+
+        Returns "" if nothing explains it and its client has had no such success yet.
+        """
         history, (client, kind), error_class = self._history, asker, op.error_class
         if is_known(history.header, op):
             return KNOWN
@@ -343,9 +366,10 @@ class _Bookkeeper:
 
 
 def _has_role(history: History, op: Operation, serving: Mapping[tuple[str | None, str], int]) -> bool:
-    """Whether its node's role explains a failure of a client that this node never serves.
+    """Whether the node's role explains the failure of a client that never succeeded with this kind of operation.
 
-    A read replica refuses for certain, or names its role. A standby may refuse with any error, until it serves anything.
+    A read replica returns a definite failure, or a `wrong-role` error. A standby may return other errors too, until it
+    serves its first operation.
     """
     if op.type == "fail" and (op.node, op.f) not in serving:
         return True
@@ -386,7 +410,10 @@ def _find_lost_races(rivals: Iterable[Operation]) -> set[int]:
 
 
 def _find_unread_keys(history: History, excuses: Excuses) -> set[tuple[str | None, object]]:
-    """Returns each node and key that sunder's readers tried in vain, although the node and the key both served others."""
+    """Returns the (node, key) pairs that sunder's own readers repeatedly failed to read while no fault was active.
+
+    A pair counts only if the node served other keys, and another node had served this key.
+    """
     own = [
         op
         for op in history.client

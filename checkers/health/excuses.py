@@ -33,13 +33,19 @@ class Excuse:
     name: str
     symptoms: tuple[Kind, ...]
     needs: Harm
-    """An episode must have some of this harm."""
+    """The row applies to episodes that have at least one of these harms."""
     reach: Literal["own", "majority", "any"]
-    """Where the harm must be: on the symptom's own node or client; there or on half of the nodes; or anywhere."""
+    """Where the harm must be.
+
+    "own": on the symptom's node or client. "majority": there, or on at least half of the nodes. "any": anywhere.
+    """
     lasts: ends.End
     reason: str
     declared: ExpectedExit | None = None
-    """The user's declaration, if it has added this row. It also asks for a family of faults, and for words in the log."""
+    """The user's declaration of an expected exit, if this row comes from one.
+
+    Such a row also requires a certain family of faults, and certain words in the node's log.
+    """
 
 
 _DEAD = Harm.DOWN | Harm.EXITED
@@ -139,7 +145,7 @@ def _list_declared(history: History) -> Iterator[Excuse]:
 
 
 class Cover(NamedTuple):
-    """A time in which one row excuses its symptoms, because of one episode."""
+    """A time span in which one row of the table excuses its symptoms, because of one episode."""
 
     span: Span
     excuse: Excuse
@@ -161,7 +167,7 @@ class Excused(msgspec.Struct, frozen=True):
 
 
 def list_excused(verdicts: Iterable[Verdict]) -> Iterator[tuple[str, Excused]]:
-    """Yields all that was excused, each with the name of its checker."""
+    """Yields the excused symptoms that the verdicts list, each with the name of its checker."""
     for verdict in verdicts:
         with suppress(msgspec.ValidationError):  # a user's checker may use this name for something else
             for each in msgspec.convert(verdict.evidence.get(EXCUSED, ()), list[Excused]):
@@ -178,7 +184,7 @@ class Excuses:
         self._examples: dict[Excuse, str] = {}
 
     def excuse(self, symptom: Symptom, count: int = 1) -> Cover | None:
-        """Returns what excuses a symptom, and notes that for the report. The symptom stands for `count` similar ones."""
+        """Returns the cover that excuses a symptom, or None. Counts an excused symptom `count` times for the report."""
         cover = next(self.list_covers(symptom), None)
         if cover is not None:
             self._counts[cover.excuse] += count
@@ -195,7 +201,7 @@ class Excuses:
         return unexplained_ns + max(0, end_ns - reached_ns)
 
     def list_covers(self, symptom: Symptom) -> Iterator[Cover]:
-        """Yields all that can have caused a symptom, the latest first."""
+        """Yields every cover that excuses the symptom, the latest first."""
         hit = set[object]()
         for cover in self._get_index(symptom).list_overlapping(symptom.span):
             row, episode = cover.excuse, cover.episode
@@ -211,7 +217,7 @@ class Excuses:
                     yield cover
 
     def summarize(self) -> dict[str, Any]:
-        """Returns the evidence of all that was excused."""
+        """Returns the verdict's evidence entry that lists the excused symptoms, or {} if there are none."""
         rows = [
             Excused(row.name, count, row.reason, self._examples[row])
             for row, count in self._counts.most_common()
@@ -246,7 +252,7 @@ class Excuses:
 
 
 class _Index:
-    """Finds the covers of a time without looking at all of them. A long run has thousands, and as many errors."""
+    """An interval index of covers. It avoids a linear scan, because a long run has thousands of covers and of errors."""
 
     def __init__(self, covers: Iterator[Cover]) -> None:
         self._covers = sorted(

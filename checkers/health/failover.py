@@ -28,7 +28,7 @@ AWAY = {
 
 HALF_ALIVE = {"deaf": "could send but not receive", "hung-disk": "had a disk that hung"}
 SYNC_SECONDS = 0.001
-"""The time that `slow-fsync` multiplies."""
+"""The nominal duration of one fsync, which `slow-fsync` multiplies by its factor."""
 
 
 def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomaly]:

@@ -70,7 +70,7 @@ BYPASSED = f"{NO_PACKETS}, so these nodes talk by another path, such as a proxy,
 
 
 ON_LINKS = (HealPartition, RestoreLinks)
-"""The heals that count the packets which their faults have hit."""
+"""The heals of faults on network links. Their evidence counts the packets that the fault hit."""
 
 
 QUIET_NS = 2_000_000_000
@@ -203,7 +203,10 @@ def _effect(history: History, family: str, seen: dict[str, Any], missed: Sequenc
 
 
 def _list_never_stopped(history: History) -> list[str]:
-    """Returns the nodes that have outlasted each stop. Among random faults, one node that has stopped is enough."""
+    """Returns the nodes that sunder had to kill at every stop, because they never shut down in time.
+
+    If the seed chose the faults, one orderly stop of any node is enough, and the result is then empty.
+    """
     requests = [*stops.list_requests(history)]
     orderly = {each.node for each in requests if not each.was_killed}
     if orderly and not history.header.config.get("faults"):
@@ -212,7 +215,7 @@ def _list_never_stopped(history: History) -> list[str]:
 
 
 def _cover(history: History, family: str, *, heals: bool) -> Scope:
-    """Covers the faults of a family, or their heals."""
+    """Returns the scope of a family's faults, or of their heals if `heals` is set."""
     own = [op for op in history.nemesis if family_of(op) == family and op.type == "ok"]
     steps = [op for op in own if bool(op.invoke.meta.get("heal")) == heals]
     nodes = [node for op in own for node in list_nodes(op)] or history.header.nodes
@@ -220,9 +223,9 @@ def _cover(history: History, family: str, *, heals: bool) -> Scope:
 
 
 def _flaws(history: History, family: str) -> Iterator[str]:
-    """Says why no fault of a family proves anything, even if some of them seem to have had an effect."""
+    """Yields the reasons why the faults of a family prove nothing, even if some of them seem to have had an effect."""
     timeline = timeline_of(history)
-    # A start may have failed to bring a new version or a new address.
+    # A restart may have been meant to give the node a new version or a new address, and may have failed to do so.
     starts = (
         step
         for each in timeline.injected
@@ -245,8 +248,10 @@ def _flaws(history: History, family: str) -> Iterator[str]:
 
 
 def _describe_leak(history: History, fault: Operation) -> str:
-    """Says that data has crossed a partition. A node that restarts has no firewall for a moment, so only the time until
-    the next fault or heal counts."""
+    """Returns a message if data crossed a partition, or else "".
+
+    Only the time until the next fault or heal counts, because a node that restarts has no firewall rules for a moment.
+    """
     end = next(timeline_of(history).list_later(fault), None)
     if end is None or not (found := partition_leaks.find(history, list_links(fault), fault.end, end.index)):
         return ""
@@ -262,7 +267,7 @@ def _describe_leak(history: History, fault: Operation) -> str:
 
 
 def _find_repeated_cuts(history: History) -> set[int]:
-    """Returns the events of the partitions that have replaced one with the same links."""
+    """Returns the event indexes of the partitions that replaced an earlier partition of the same links."""
     pairs = ((each.cause, each.ended_by) for each in timeline_of(history).select(Harm.CUT) if each.ended_by)
     return {new.index for old, new in pairs if list_links(old) == list_links(new) != []}
 
@@ -302,7 +307,10 @@ def faults_without_effect(history: History) -> dict[int, str]:
 
 
 def _without_clients(history: History, fault: Operation) -> str:
-    """Says that clients were cut off from nodes that none of them used, for example because they follow the leader."""
+    """Returns a message if a fault cut clients off from nodes that no client used, or else "".
+
+    This happens, for example, if all clients follow the leader.
+    """
     if fault.f != "cut-off-clients" or history.header.simulated:
         return ""
     end = _find_first_ending(history, fault)
@@ -312,7 +320,10 @@ def _without_clients(history: History, fault: Operation) -> str:
 
 
 def explain_lateness(history: History, fault: Operation) -> str:
-    """Says that a fault was delayed until no client sent operations any more. Only real nodes delay faults much."""
+    """Returns a message if a fault took effect only after the clients had stopped, or else "".
+
+    Only real nodes can delay a fault that much.
+    """
     end, planned = history.phases.get("heal"), str(history.header.config.get("time")).removesuffix("s")
     if history.header.simulated or end is None or not planned.replace(".", "", 1).isdecimal():
         return ""
@@ -371,7 +382,10 @@ def _packets(history: History, fault: Operation) -> int | None:
 
 
 def _explain_bypass(history: History, fault: Operation) -> str:
-    """Says that a fault on links hit no packet, although the nodes ran and had the time to send some."""
+    """Returns a message if a fault on links hit no packet, although the nodes ran long enough to send some.
+
+    Otherwise, "".
+    """
     if _packets(history, fault) != 0:
         return ""
     end = _find_first_ending(history, fault)
@@ -386,11 +400,11 @@ def _explain_bypass(history: History, fault: Operation) -> str:
 
 
 class _Sign(NamedTuple):
-    """Something that every observation must show until the operation `end`."""
+    """A visible effect of a fault. Every observation of the cluster must show it until the step `end`."""
 
     is_gone: Callable[[ClusterState], bool]
     text: str
-    """What an observation shows if the sign is gone."""
+    """The words for the message if an observation no longer shows the effect."""
     end: Operation | None
 
 
@@ -442,7 +456,10 @@ def _is_on_time(node: str, state: ClusterState) -> bool:
 
 
 def _find_moving_clocks(history: History) -> set[tuple[int, Subject]]:
-    """Returns the events and nodes of the faults during which a clock may still drift, and so be right for a moment."""
+    """Returns (event index, node) for each clock fault that directly follows a drifting clock on that node.
+
+    The clock may still drift during such a fault, so it may show the right time for a moment.
+    """
     moving = set[tuple[int, Subject]]()
     for each in timeline_of(history).select(Harm.CLOCK):
         if each.ended_by and (each.cause.f != "skew" or (each.cause.index, each.subject) in moving):
@@ -466,7 +483,7 @@ def _find_next_on_process(history: History, episode: Episode) -> Operation | Non
 
 
 def _first_without(history: History, fault: Operation, sign: _Sign) -> Snapshot | None:
-    """Returns the observation from which on a sign of a fault was gone.
+    """Returns the first observation that no longer shows the effect `sign` of a fault, or None.
 
     One observation is not enough if the next one shows the sign again, because sunder needs a moment to inject
     the fault into a new process or container.
@@ -488,7 +505,10 @@ def _first_without(history: History, fault: Operation, sign: _Sign) -> Snapshot 
 
 
 def _precedes(snapshot: Snapshot, heal: Operation) -> bool:
-    """Whether an observation came before a heal, although it was recorded later. A heal waits for one in progress."""
+    """Whether an observation was made before a heal took effect, although it was recorded after the heal's invocation.
+
+    This happens because a heal waits for an observation that is in progress.
+    """
     injected_ns = evidence(heal).get("injected_ns")
     return snapshot.op.meta.get("when") == "before" or (
         isinstance(injected_ns, int) and snapshot.op.end_ns < injected_ns
@@ -496,9 +516,9 @@ def _precedes(snapshot: Snapshot, heal: Operation) -> bool:
 
 
 def _observed_end(history: History, episode: Episode) -> Iterator[str]:
-    """Says that the method `observe` of a user's fault had its old value again before the heal.
+    """Yields a message if a user's fault ended before its heal: `observe` returned its value from before the fault again.
 
-    If sunder has restarted the node in between, this restart has ended the fault.
+    Yields nothing if sunder restarted the node in between, because the restart explains the early end.
     """
     fault, node = episode.cause, str(episode.subject)
     usual = seen_before(fault)
@@ -533,7 +553,7 @@ def _prove_heals(history: History, family: str) -> Proof:
 
 
 def _explain_unhealed(history: History, episode: Episode) -> str:
-    """Says why a fault may still be active. If another has replaced it, that one needs the heal."""
+    """Says why a fault may still be active, or returns "". A fault that another one replaced needs no heal of its own."""
     if episode.heal is None or episode.ended_by:
         return ""
     if not episode.remains:
@@ -570,7 +590,7 @@ SHOWN = {
     "reconnect-clients": "clients reached the nodes again",
     "end-custom": "`observe` showed the end of the fault",
 }
-"""What each heal has shown if it is proved."""
+"""Maps each kind of heal to the text of its proof."""
 
 
 def _summary(seen: dict[str, Any]) -> str:

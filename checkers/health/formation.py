@@ -28,7 +28,7 @@ UNSHARED_MIN = 4
 """Replaces VALUES_MIN if no value at all has passed from one node to another."""
 
 VALUES_MIN = 20
-"""A node that has returned this many values, but none that came through another node, is not part of the cluster."""
+"""A node is not part of the cluster if it returned this many values, and none of them was written through another node."""
 
 
 class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -57,9 +57,9 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
     unanswered: bool = False
     """Whether no canary could be written because no node answered."""
     waited_seconds: float = 0
-    """How long the harness has tried in vain, if the nodes do less at the end than before the faults."""
+    """How long the harness kept retrying at the end of the run, if the nodes served less than before the faults."""
     bypassed: tuple[str, ...] = ()
-    """The nodes whose clients sent the reads of a control to other nodes, as drivers with their own routing do."""
+    """The nodes whose clients sent sunder's test reads to other nodes, as drivers with their own routing do."""
     exited: tuple[str, ...] = ()
     """The nodes that had exited before the first fault, and had not returned their canary."""
 
@@ -93,7 +93,7 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
         return ""
 
     def decline(self, before: "Formed") -> str:
-        """Says what the nodes no longer do, although they did it `before` the faults. Returns "" if there is nothing.
+        """Describes what worked `before` the faults and no longer works. Returns "" if everything still works.
 
         A failover exchanges the roles of nodes, so only the numbers of standbys are compared. Read-only nodes count only
         if no node had such a role before.
@@ -121,7 +121,7 @@ class Connections(msgspec.Struct, frozen=True, omit_defaults=True):
     direct: bool = False
     """Whether each client was seen to connect to only one node."""
     unsent: str = ""
-    """A method that a new client has answered without sending a packet."""
+    """The name of a client method that returned an answer without sending a packet, although the client was new."""
 
 
 def connections_of(history: History) -> Connections:
@@ -168,7 +168,7 @@ def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...
 
 
 def read_first_formation(history: History) -> Formed | None:
-    """Returns what the canaries have shown before the first fault, if the history says that."""
+    """Returns the result of the canary test before the first fault, or None if the history has none."""
     for op in history.select_observations(Formation.name)[:1]:
         with suppress(msgspec.ValidationError):
             return msgspec.convert(op.value, Formed)
@@ -283,7 +283,8 @@ def _by_workload(history: History) -> tuple[list[str], list[str]]:
                 written[str(op.node)] += 1
             origin = origins.setdefault(value, str(op.node))
             if is_read and origin == op.node:
-                # Count only while other nodes take values too. After a failover, the new leader is alone by design.
+                # Count a value only if other nodes received new values in the meantime. After a failover, only the new
+                # leader serves, and that is correct.
                 foreign = written.total() - written[origin]
                 own[origin] += value not in counted and foreign > foreign_before[origin]
                 foreign_before[origin] = foreign

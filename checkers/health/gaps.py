@@ -1,8 +1,8 @@
-"""Finds the anomalies that a gap of lockstep may have caused: a feature of Linux that a program asked for in vain.
+"""Finds the anomalies that a gap may have caused. A gap is a Linux feature that a program asked for and lockstep lacks.
 
-A gap explains the exit of the process that had just met it, the alarms of that moment, and the outage that follows. It
-also explains an alarm or an outage that soon quotes its error. It never explains lost or wrong data.
-What is explained stays open.
+A gap may explain the exit of the process that had just hit it, the alarms at that moment, and the outage that follows.
+It may also explain an alarm or an outage that quotes the gap's error soon afterwards. It never explains lost or wrong
+data. An anomaly that a gap explains leaves its obligation unmet, so the run is unknown and not valid.
 """
 
 from collections.abc import Iterator
@@ -20,13 +20,13 @@ from sunder.history.alarms import Exit, Gap, Match, Processes
 from sunder.history.history import NEVER, History
 
 OF_ERRORS = ("assertion", "crash", "thread", "traceback", "uncaught")
-"""The kinds of alarms that a failed call can cause."""
+"""The kinds of alarms that a failed system call can cause."""
 LAST_WORDS_NS = 100_000_000
-"""A process that dies of an error ends at most this long after it has printed that."""
+"""The maximum time from an error message in the log to an exit that counts as its result."""
 
 
 class GapDoubt(NamedTuple):
-    """What one gap puts in doubt."""
+    """Describes which anomalies one gap may have caused."""
 
     history: History
     gap: Gap
@@ -75,7 +75,7 @@ def list_doubts(history: History) -> Iterator[GapDoubt]:
 
 
 def describe_gaps(history: History) -> str:
-    """Lists what programs have asked for in vain since the clients began."""
+    """Describes the missing Linux features that programs asked for after the clients had started."""
     return "; ".join(dict.fromkeys(each.gap.text for each in list_doubts(history) if each.gap.last_ns > 0))
 
 

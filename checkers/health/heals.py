@@ -1,6 +1,7 @@
-"""Decides whether a heal has worked, and since when. The timeline ends its episodes by this, and by nothing else.
+"""Decides whether a heal worked, and at what time. The timeline uses this to end its episodes.
 
-A heal proves itself with its own probes. If those have failed, a later observation of the cluster can still prove it.
+Usually, the probes that the heal itself recorded prove that it worked. If they do not, a later observation of the
+cluster can still prove it.
 """
 
 import re
@@ -28,13 +29,17 @@ class Outcome(NamedTuple):
     """What a heal has done on one node."""
 
     remains: str = ""
-    """What is left of the fault. Empty if it has ended."""
+    """Describes the part of the fault that is still in place. Empty if the fault has ended."""
     seen_ns: int | None = None
     """The time of the observation that shows the end, if the heal itself does not."""
 
 
 def judge_heal(history: History, fault: Operation, heal: Operation, node: str) -> Outcome:
-    """Judges a heal that has completed. It is the node's own obligation to serve clients after a start."""
+    """Returns the outcome of a completed heal on one node.
+
+    For a heal that starts the node, this does not check that the node serves clients. The obligation `node:<name>`
+    does.
+    """
     kind, seen, unproved = FAULTS[heal.f], seen_after(heal), f"{heal.f} had no visible effect"
 
     def await_state(is_healed: Callable[[ClusterState], bool], remains: str = unproved) -> Outcome:
@@ -113,7 +118,9 @@ def _custom_remains(fault: Operation, heal: Operation, node: str) -> str:
 
 
 def has_reverted(usual: Any, during: Any, unhealed: Any, healed: Any) -> bool:
-    """Whether a heal has undone a change that its fault made. Other parts of the value may move on, such as counters.
+    """Whether a heal has undone a change that its fault made.
+
+    Other parts of the value, such as counters, may keep changing.
 
     The arguments are what `observe` returned before the fault, after it, before the heal, and after the heal.
 

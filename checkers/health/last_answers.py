@@ -1,4 +1,4 @@
-"""Finds the requests between which each node stopped serving. They are the context of a hang or an outage."""
+"""Finds each node's last answered request and its first unanswered one. They are the context of a hang or an outage."""
 
 from collections.abc import Callable, Iterable
 
@@ -18,8 +18,10 @@ def list_last_answers(
     is_answered: Callable[[Operation], bool] = is_served,
     verb: str = "served",
 ) -> list[Step]:
-    """Returns for each node the last of these operations that it answered before `end_ns`, and then for each node the
-    first one after that which it did not. Leaves out nodes that had no such request.
+    """Returns the last operation that each node answered before `end_ns`, followed by each node's first unanswered one after it.
+
+    Leaves out the nodes that have no such unanswered operation. Returns nothing for an excerpt of a history, because it
+    may lack these operations.
 
     Returns nothing for an excerpt, because it may lack these operations.
     """

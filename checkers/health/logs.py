@@ -53,7 +53,7 @@ _OF_SHUTDOWN = re.compile(r"(?i:exception in thread).*\b(?:Interrupted|RejectedE
 
 _SIGNAL_NOTICE = re.compile(rf"{SHELL_NOTICE}|\bSegmentation fault\b")
 NOTICE_NS = SECOND // 10
-"""The maximum time between a crash and the line of its shell."""
+"""The maximum time between a crash and the log line in which the parent shell reports it."""
 
 LABELS = {
     "assertion": "Failed assertion",
@@ -102,7 +102,9 @@ def read_scan(history: History) -> Scan:
     for probe in history.select_observations("logs"):
         try:
             for node, found in msgspec.convert(probe.value, dict[str, list[Match]]).items():
-                for each in found:  # the first record is the witness, so that no later error puts it in doubt
+                # The witness is the first record of a match. A later record could lie after an error of sunder, which
+                # would cast doubt on the alarm.
+                for each in found:
                     probes[node, each] = first.setdefault((node, each.file, each.kind, each.text), probe)
                 if probe.index in counted:
                     matches.setdefault(node, []).extend(found)
@@ -191,7 +193,8 @@ def _sorted_out(
     excepted = [f"a known line of {node}: {each.text[:100]}" for each in said if each.kind == "known"]
     for alarm in alarms:
         if cover := excuses.excuse(_describe_alarm(history, node, alarm, said)):
-            if cover.excuse.declared or alarm.kind != "disk":  # the others only report the fault
+            # other disk alarms only report the injected fault, so they need no remark
+            if cover.excuse.declared or alarm.kind != "disk":
                 excepted.append(f"an alarm of {node}, {cover}")
         elif _gave_up_early(history, node, alarm):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
@@ -223,7 +226,10 @@ def _describe_alarm(history: History, node: str, alarm: Match, said: list[Match]
 
 
 def _gives_up(history: History, node: str, alarm: Match) -> bool:
-    """Whether an alarm has ended its thread or its process. A program can go on after some, such as those of the SDK."""
+    """Whether the thread or process ended with this alarm.
+
+    A program can continue after some, such as those of the Antithesis SDK.
+    """
     if alarm.line and alarm.kind not in ("declared", "recovered"):
         return True
     soon = Span(span_of(alarm).begin_ns, span_of(alarm).end_ns + AT_ONCE_SECONDS * SECOND)
@@ -232,7 +238,10 @@ def _gives_up(history: History, node: str, alarm: Match) -> bool:
 
 
 def classify_alarm(alarm: Match) -> Iterator[Kind]:
-    """Yields what an alarm counts as in the table of excuses. The report of a sanitizer is no way of giving up."""
+    """Yields the kinds of symptom that an alarm counts as.
+
+    A sanitizer's report never counts as a panic, which a fault could excuse.
+    """
     if alarm.kind == "disk":
         yield Kind.NO_SPACE_ALARM if _FULL.search(alarm.text) else Kind.DISK_ALARM
         if _DAMAGE.search(alarm.text) and not _FULL.search(alarm.text):
@@ -244,7 +253,10 @@ def classify_alarm(alarm: Match) -> Iterator[Kind]:
 
 
 def _gave_up_early(history: History, node: str, alarm: Match) -> bool:
-    """Whether a node has exited before the run for lack of a peer. `crashes` checks that it has run again."""
+    """Whether the alarm belongs to an exit before the run, because a peer was not up yet.
+
+    `crashes` checks that the node ran again.
+    """
     is_fatal = alarm.kind in ("crash", "thread") or (alarm.kind == "assertion" and lacks_peer(alarm))
     if not is_fatal or span_of(alarm).end_ns > 0:
         return False
@@ -253,13 +265,16 @@ def _gave_up_early(history: History, node: str, alarm: Match) -> bool:
 
 
 def lacks_peer(alarm: Match) -> bool:
-    """Whether a report says that something else was not up yet. The names in its frames say nothing."""
+    """Whether an alarm's text says that a peer or another service was not up yet. Ignores the names in its stack frames."""
     lines = [each for each in alarm.trace if not alarm.where or each.startswith("Caused by")]
     return not _OF_BUG.search(alarm.text) and any(map(_NOT_UP.search, (alarm.text, *lines)))
 
 
 def _find_stray_shutdown(history: History, excuses: Excuses, said: list[Match]) -> Match | None:
-    """Java's threads die in this way when a node stops or changes its role. During a run, that needs a fault."""
+    """Returns a Java thread that died of an interrupt or a rejected task during the run, if no fault explains it.
+
+    Threads die in this way when a node stops or changes its role. During a run, only a fault should cause either.
+    """
     deaths = [each for each in said if each.kind == "exception" and _OF_SHUTDOWN.search(each.text)]
     for each in deaths if history.header.keeps_books and "final" in history.phases else ():
         first_ns, last_ns = span_of(each)
@@ -359,7 +374,7 @@ def last_fault(history: History, at_ns: int) -> list[Step]:
 
 
 def with_stack(alarm: Match, ended: Exit) -> Match:
-    """Names an alarm by the innermost function that the world has seen at an exit."""
+    """Returns the alarm with the stack that the world captured at an exit. The innermost function becomes its origin."""
     if not ended.stack:
         return alarm
     top, trace = ended.stack[0], tuple(f"at {each}" for each in ended.stack)
@@ -367,7 +382,10 @@ def with_stack(alarm: Match, ended: Exit) -> Match:
 
 
 def name_notice(history: History, node: str, alarm: Match) -> Match:
-    """Adds the function of a crash to the line in which a shell reports it. That line is the same for all crashes."""
+    """If the alarm is a shell's notice such as "Segmentation fault", adds the stack of the matching exit to it.
+
+    The notice alone is the same for all crashes, so it does not identify the bug.
+    """
     if alarm.origin or not (alarm.between_ns and _SIGNAL_NOTICE.search(alarm.text)):
         return alarm
     near = Span(alarm.between_ns[0] - NOTICE_NS, alarm.between_ns[1] + NOTICE_NS)

@@ -1,7 +1,7 @@
 """Proves that the maintenance operations of a run took place, such as compactions.
 
-The nemesis only begins them. Each attempt ends with an observation `maintenance`. An attempt may fail, because faults
-are injected during it. But an operation that never works has tested nothing.
+The nemesis only starts these operations. Each attempt ends with an observation `maintenance`. An attempt may fail,
+because faults are injected during it. But an operation that never works has tested nothing.
 """
 
 from collections import defaultdict
@@ -66,7 +66,12 @@ def list_failed(history: History) -> dict[str, list[Attempt]]:
 
 
 def prove_maintenance(history: History) -> Proof:
-    """At least one operation must have worked, and none may be broken. Each one in a user's schedule must have begun."""
+    """Returns the proof of `fault:maintenance`.
+
+    At least one operation must have worked. An operation that never worked must not have raised one of MISTAKES, nor
+    have failed ATTEMPTS_MAX times without a fault. If the user wrote the schedule, each of its operations must have
+    started.
+    """
     attempts, failed = group_attempts(history), list_failed(history)
     refused = [
         op

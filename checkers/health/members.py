@@ -1,7 +1,8 @@
-"""Finds a member that no longer works, although the others hide that from clients.
+"""Finds a member that no longer works, although clients do not notice because the other members form a majority.
 
-A follower that cannot append goes unnoticed while the others are a majority. So if members cannot be compared, the run ends
-with writes during which a minority is paused (harness/core/participants/members.py). Such a write needs all other members.
+For example, a follower may be unable to append to its log. So if the members' data cannot be compared, the run ends
+with writes during which sunder pauses a minority (harness/core/participants/members.py). Such a write succeeds only if
+all other members work.
 """
 
 from collections.abc import Iterator
@@ -22,7 +23,7 @@ UNTESTED = "members-untested"
 
 
 def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
-    """Each member must have taken part in a write. Returns None if the run has not tested that."""
+    """Checks that each member was needed for at least one successful write. Returns None if the run has no such test."""
     writes, members = list_majority_writes(history), history.header.serving
     if not writes:
         return None
@@ -36,7 +37,7 @@ def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
     failed = [(op, write) for op, write in writes if write.error]
     op, first = failed[0]
     text = f"while {', '.join(first.paused)} was paused, no write succeeded for {first.seconds:.0f} s ({first.error})"
-    # Nothing says when a member has last worked, or whether it refuses or hangs.
+    # The history does not show when a member last worked, or whether it refuses or hangs. So ask about the whole run.
     causes = [excuse_lasting_failure(excuses, "timeout", Span(0, op.end_ns), node) for node in unproved]
     absence = excuses.excuse(Symptom((Kind.SECOND_ABSENCE,), Span(op.end_ns, op.end_ns)))
     if cover := absence or (causes[0] if all(causes) else None):

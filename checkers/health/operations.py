@@ -1,4 +1,4 @@
-"""Sorts the operations of clients: by their kind, their client, and the node that has answered."""
+"""Classifies the operations of clients: by their kind, their client, and the node that answered."""
 
 from typing import Any, cast
 
@@ -77,7 +77,11 @@ def has_direct_clients(history: History) -> bool:
 
 
 def locate(history: History, op: Operation) -> str | None:
-    """Returns the only node that can have refused an operation, or None. If nodes have roles, a failover may restart any."""
+    """Returns the node that an error of this operation must come from, or None if it may come from any node.
+
+    It is None if drivers choose their nodes themselves. It is also None if nodes have roles, because a failover may
+    restart any of them.
+    """
     return op.node if history.once(_refuses_alone) else None
 
 

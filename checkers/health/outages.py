@@ -1,8 +1,8 @@
 """Measures what each fault cost the users of the database: how long no client was served, and how slow the answers were.
 
 The database counts as down while no operation succeeds, and most clients, or the clients of most nodes, wait or are
-refused. So one slow node is an outage only if the clients depend on it, and a time without requests is none. If only one
-kind of operation fails, such as `put` while a database has no leader, this is an outage too.
+refused. So one slow node causes an outage only if the clients depend on it. A time without requests is not an outage.
+If only one kind of operation fails, such as `put` while a database has no leader, this is an outage too.
 """
 
 from __future__ import annotations
@@ -47,9 +47,12 @@ OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""
 
 KIND_GAP = 20
-"""If only one kind of operation fails, this counts as an outage only if it lasts this many times longer than the
-average time between two successes of this kind. The reason is that some kinds, such as `cas`, often fail in a healthy
-database. It never excuses errors that last longer than the user's limit."""
+"""If only one kind of operation fails, this is an outage only if it lasts this many times the average time between two
+successes of this kind.
+
+The reason is that some kinds, such as `cas`, often fail in a healthy database. Errors that last longer than the user's
+limit count regardless of this factor.
+"""
 
 SILENCE_NS_MAX = 1_000_000_000
 """An outage ends if no client sends a request for this long, although at least one client is free. Without requests,
@@ -242,7 +245,11 @@ def _faults(history: History) -> list[Fault]:
 
 
 def _began_early(outage: Outage, first_ns: int, limit_ns: float) -> bool:
-    """Whether an outage needs its time before the first fault to exceed the limit, or exceeds it in that time alone."""
+    """Whether an outage counts as having begun before the first fault, which was requested at `first_ns`.
+
+    It does if its part before the fault exceeds the limit alone, or if the whole outage exceeds the limit only because
+    of that part.
+    """
     before_ns = min(outage.end_ns, first_ns) - outage.begin_ns
     return before_ns > limit_ns or (
         before_ns >= OUTAGE_NS_MIN and outage.ns - before_ns <= limit_ns < outage.ns
@@ -250,7 +257,7 @@ def _began_early(outage: Outage, first_ns: int, limit_ns: float) -> bool:
 
 
 def _is_excused(history: History, excuses: Excuses, outage: Outage, allowed: float) -> bool:
-    """Whether an outage exceeds the limit only because of the time in which faults have hindered its clients."""
+    """Whether an outage stays within the limit after subtracting the time in which faults on clients held these clients up."""
     if outage.ns <= allowed * 1e9:
         return False
     symptoms = [(op, _describe_wait(history, outage, op)) for op in outage.waiting]
@@ -294,7 +301,11 @@ def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
 def _explain_unmeasured_outage(
     history: History, operations: Sequence[Operation], faults: Sequence[Fault], allowed: float
 ) -> str:
-    """Says that the clients stopped during an outage, or right after a fault, and were served only after the limit."""
+    """Returns a message if the length of the last outage is unknown, or else "".
+
+    It is unknown if the clients stopped during an outage or right after a fault, and the next success came later than
+    the limit allows.
+    """
     heal = history.phases.get("heal")
     served = [op for op in operations if op.type == "ok"]
     if heal is None or not (earlier := [op.end_ns for op in served if op.end < heal]):
@@ -328,9 +339,10 @@ def _mean_gap_ns(history: History, operations: Sequence[Operation]) -> int:
 
 
 def _count_refused_ns(outage: Outage, complete: Sequence[Outage]) -> int:
-    """Returns for how long errors prove the outage of one kind. The time until a client next tries this kind is left out.
+    """Returns how long errors prove that one kind of operation was down: from the start of the outage to the last error.
 
-    Returns 0 if complete outages explain all errors, or if one is an answer, as of a `cas` that finds another value.
+    This leaves out the time until a client next tried this kind. Returns 0 if all errors overlap outages of all kinds.
+    Also returns 0 if one of the errors is a real answer, such as that of a `cas` that found another value.
     """
     near = [each for each in complete if outage.common_ns(each)]
     is_own = any(
@@ -450,7 +462,10 @@ def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[f
 
 
 def _too_long(history: History | None, fault: Fault | None, outage: Outage, allowed: float) -> Anomaly:
-    """With the `history`, it adds the last answer of each node. That takes a pass over all operations."""
+    """Returns the anomaly for an outage that exceeds the limit.
+
+    If `history` is given, the context includes the last answer of each node. This costs a pass over all operations.
+    """
     back = "" if outage.after else ", and none later"
     what = f"no {outage.only} succeeded" if outage.only else "no client was served"
     when = f"after {fault}" if fault else f"from {outage.begin_ns / 1e9:.1f} s on, before any fault"

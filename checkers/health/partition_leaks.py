@@ -1,4 +1,4 @@
-"""Finds data that has crossed a partition. Such a partition may stop heartbeats, but it misses the path that matters."""
+"""Finds data that crossed a partition. Such a partition may block heartbeats, but not the path that the data takes."""
 
 from bisect import bisect_left
 from collections import Counter
@@ -11,7 +11,7 @@ from sunder.history.history import History, Operation
 def find(
     history: History, blocked: Collection[tuple[str, str]], first: int, last: int
 ) -> tuple[Operation, Operation] | None:
-    """Returns a write and a read of its value between two events, if no open links lead from one node to the other.
+    """Returns a write and a read of its value, both between the events `first` and `last`, whose nodes no open links connect.
 
     Returns None unless each client has talked only to its own node, because other drivers choose their nodes themselves.
     """

@@ -41,7 +41,7 @@ class Calls(msgspec.Struct, omit_defaults=True):
     error: str = ""
     """Why the last call brought no answer."""
     unreadable: list[tuple[int, str]] = msgspec.field(default_factory=list[tuple[int, str]], name="slips")
-    """The time and the text of exceptions with which the method's own code could not read a node's answer."""
+    """The time and the text of each exception that the property's own code raised while it parsed a node's answer."""
 
 
 class Properties(Checker):
@@ -167,7 +167,7 @@ def explain_stop(name: str, healthy: Mapping[str, Mapping[str, Calls]]) -> str:
 
 
 def _find_settling_event(restore: Restored, answers: Sequence[Operation]) -> int:
-    """Returns the event after which no answer can stem from the time before the end of a restore.
+    """Returns the index of the event after which every recorded answer shows the state after the restore.
 
     A node may have answered before the restore ended, although the answer was recorded later.
     """

@@ -1,7 +1,8 @@
-"""Finds what worked before the faults, and never again. That breaks the obligation `availability`.
+"""Finds what worked before the faults and never works again after them. This breaks the obligation `availability`.
 
-All faults must have ended, and sunder must have tried for the whole time that the recovery may take. A node that is
-still starting may only be slow, and one whose data sunder has destroyed may need an operator. Both stay open.
+All faults must have ended, and sunder must have kept trying for the whole recovery time. In two cases, the obligation
+is only unmet, and not broken: a node that is still starting may just be slow, and a node whose data sunder destroyed
+may need an operator.
 """
 
 from collections.abc import Iterator
@@ -74,7 +75,10 @@ def judge_recovery(history: History, excuses: Excuses) -> Anomaly | Proof | None
 
 
 def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]:
-    """After an error of its disk, a node must answer or exit. A later restart ends such a hang, but does not excuse it."""
+    """Judges each node that neither answered nor exited after a disk error.
+
+    A later restart ends such a hang, but does not excuse it.
+    """
     errors = timeline_of(history).select(DISK_ERRORS)
     for probe, silence in read_observations(history, SILENCE, Silence):
         causes = [each for each in errors if each.subject == silence.node and each.cause.index < probe.index]
@@ -115,7 +119,10 @@ def _has_any_answer(op: Operation) -> bool:
 def excuse_lasting_failure(
     excuses: Excuses, error_class: ErrorClass, span: Span, node: str | None = None
 ) -> Cover | None:
-    """Returns a harm that has hit since the last success, or one that has lasted until the last attempt."""
+    """Returns the cover that excuses failures that never ended, or None. `span` runs from the last success to the last attempt.
+
+    Some harms excuse them if they occurred anywhere in the span. Others must still apply at the last attempt.
+    """
     last = Kind.LAST_TIMEOUT if error_class == "timeout" else Kind.LAST_REFUSAL
     return excuses.excuse(Symptom((Kind.LASTING_FAILURE,), span, node)) or excuses.excuse(
         Symptom((last,), Span(span.end_ns, span.end_ns), node)
@@ -123,7 +130,10 @@ def excuse_lasting_failure(
 
 
 def advise_restart(history: History) -> str:
-    """Returns a sentence to add to a message, if some node has run on since an error of its disk. Otherwise, returns ""."""
+    """Returns advice to append to a message if some node has not been restarted since a disk error.
+
+    Otherwise, returns "".
+    """
     timeline = timeline_of(history)
     for each in reversed(timeline.select(DISK_ERRORS)):
         if timeline.find_start(each.subject, each.cause.end_ns + 1).begin_ns == NEVER:
@@ -135,7 +145,10 @@ def advise_restart(history: History) -> str:
 
 
 def _list_kinds(history: History, op: Operation) -> list[str]:
-    """Returns what an operation stands for: its kind, and for a write also its key. An excerpt has too few of each key."""
+    """Returns the groups that an operation counts in: its kind, and for a `put` also its key.
+
+    An excerpt of a history gets no groups by key, because it has too few operations on each key.
+    """
     if op.parent is not None or op.f in ("acquire", "release"):  # a client may never have released its lock
         return []
     if op.f == "put" and not (op.key is None or history.is_excerpt or is_known(history.header, op)):
@@ -153,7 +166,7 @@ def _find_failing_kinds(history: History, faults: list[Operation], healed_ns: in
                 served[kind], failed[kind] = op, []
             elif kind in served:
                 failed[kind].append(op)
-    # After a failover, a node that no client has asked may be the only one that serves.
+    # All nodes must have been asked. After a failover, the only node that serves may be one that no client has asked.
     asked = {*history.header.serving}
     for kind, since in failed.items():
         # sunder's own clients use a new key, which may fail for a reason of its own.
@@ -182,11 +195,14 @@ def _find_patience(history: History) -> float:
 
 
 def _find_decline(history: History, faults: list[Operation]) -> Iterator[_Failure]:
-    """Compares the canaries of the end with those before the faults. This also finds a single node that serves nothing."""
+    """Compares the canary test at the end of the run with the one before the faults.
+
+    This also finds a single node that serves nothing.
+    """
     probes = history.select_observations(Formation.name)
     with suppress(msgspec.ValidationError, ValueError):  # `formation` reports this
         before, *_, after = (msgspec.convert(op.value, Formed) for op in probes)
-        # Where nodes have roles, a former leader may stay out by design.
+        # If nodes have roles, a former leader may by design not rejoin the cluster.
         is_certain = not after.saw or not (before.standbys or before.read_only)
         if after.waited_seconds and is_certain and (decline := after.decline(before)):
             text = f"{decline} for {after.waited_seconds:g} s, although this worked at the start"

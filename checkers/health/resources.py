@@ -38,16 +38,16 @@ from sunder.history.op import Header
 OBSERVATION = "resources"
 
 GROWTH_NS_MIN = 300 * 10**9
-"""In a shorter time, growth cannot be told from warm-up."""
+"""The minimum time for judging growth. In a shorter time, growth looks the same as warm-up."""
 PARTS = 7
 PART_SAMPLES_MIN = 4
 
 QUANTILE = 0.99
 OPERATIONS_MIN = 100
-"""The number of successful operations from which a node has a 99th percentile."""
+"""The minimum number of successful operations for which a node's 99th percentile is computed."""
 
 SLOW_MIN = 5
-"""A node with fewer successes exceeds the limit if this many of them do."""
+"""A node with fewer than OPERATIONS_MIN operations exceeds the latency limit if this many of them are too slow."""
 
 Amount = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 
@@ -139,7 +139,7 @@ class Resources(Checker):
 
     @classmethod
     def notices(cls, history: History) -> bool:
-        """Whether the nodes were sampled for so long that growth can be told from warm-up."""
+        """Whether the nodes were sampled long enough to distinguish growth from warm-up."""
         return bool(history.select_observations(OBSERVATION)) and history.last_ns >= GROWTH_NS_MIN
 
     def check(self, history: History) -> Verdict:
@@ -234,7 +234,8 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
                 f"only {plural.count(each.ok, 'operation')} succeeded through {node}, and {slow}: raise --time or --rate",
             )
     for node, own in _list_calm_failures(history).items():
-        # A client that gives up before the limit shows neither that it is met, nor that it is broken.
+        # If a client times out before the limit, the operation shows neither that the limit is met, nor that it is
+        # broken.
         count = sum(history.weigh(op) for op in own if op.error_class == "timeout" or _took_ns(op) > limit_ns)
         if count > (1 - QUANTILE) * (total := timeline.tally([node]).total):
             return mark_unmet(
@@ -260,7 +261,7 @@ def _list_calm_failures(history: History) -> dict[str | None, list[Operation]]:
 
 
 def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:
-    """Finds the nodes whose 99th percentile exceeds the limit. If a node has few operations, SLOW_MIN of them must.
+    """Finds the nodes whose 99th percentile exceeds the limit. A node with few operations needs SLOW_MIN slow ones.
 
     Slow failures count too. Otherwise, a node could meet the limit by never answering its slow requests.
     """

@@ -65,7 +65,10 @@ class Restored(NamedTuple):
 
 
 class Restore(Checker):
-    """A restore is proved if it has undone a write that came after the backup. It must not fail again and again."""
+    """Proves that a restore undid a write that came after the backup.
+
+    Reports lost data, and a restore that keeps failing.
+    """
 
     name = "restore"
     claim = "a restore brings back the data of the backup"

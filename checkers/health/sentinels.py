@@ -1,6 +1,7 @@
-"""Proves that a loss at a restart would have shown: some value was written before it, and asked for afterwards.
+"""Proves that the run would have noticed data lost in a restart: some value was written before it, and read after it.
 
-A run makes this true by writing sentinels (harness/core/rounds/sentinels.py). It stays open only if none was acknowledged.
+To make sure of this, a run writes values for this purpose, called sentinels (harness/core/rounds/sentinels.py). The
+proof is missing only if none of these writes was acknowledged.
 """
 
 from collections.abc import Iterator
@@ -13,11 +14,16 @@ from sunder.nemeses.harm import Harm
 
 
 def explain_missing_sentinel(history: History) -> str:
-    """Says that no value has rested across any fault of a family that tests durability. Otherwise, returns ""."""
+    """Returns a message if a family of faults could have lost data unnoticed, or else "".
+
+    For each family that tests durability, some value must have been written before one of its faults, and read after
+    it.
+    """
     faults = [op for op in timeline_of(history).faults if _tests_durability(history, op)]
     if history.is_excerpt or not faults or not any(history.select("get")):
         return ""  # in a long run, audits read the retired keys
-    # A `put` inside a larger operation is a compare-and-set that hides nothing, unless the database keeps siblings.
+    # A `put` inside a larger operation is a compare-and-set. It cannot hide a lost write, unless the database keeps
+    # siblings.
     has_siblings = history.header.guarantees.get("siblings")
     overwrites = (op for op in history.select("put") if op.parent is None or has_siblings)
     first = next((op.end for op in overwrites if op.type == "ok"), NEVER)
@@ -45,7 +51,11 @@ def _tests_durability(history: History, fault: Operation) -> bool:
 
 
 def _list_rests(operations: list[Operation]) -> Iterator[tuple[int, int]]:
-    """Yields the end of a write of one key, and the start of a read that has found its value, or that had to find it."""
+    """Yields pairs of event indexes for one key: the end of a write, and the start of a read that checked this write.
+
+    A read checks a write if it returned its value, or if the write was the key's last change, so that the read had to
+    return it.
+    """
     changes = [op for op in operations if op.f != "get" and op.possible]
     written = {
         repr(get_written_value(op)): op.complete.index for op in changes if op.f != "delete" and op.complete

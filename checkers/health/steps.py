@@ -11,11 +11,11 @@ Subject = str | int
 """The name of a node, or the number of a client."""
 
 UNCONFIRMED = "unconfirmed"
-"""The entry in the evidence of a fault that says why only sunder has seen the fault, and not the database."""
+"""The evidence entry that says why the fault is not confirmed to have reached the database, although sunder saw its effect."""
 
 
 PRINTED = "printed"
-"""The entry in the evidence of a user's fault that says that this evidence is only the output of a command."""
+"""The evidence entry that marks the evidence of a user's fault as only the output of a command."""
 
 
 CANDIDATES = "candidates"

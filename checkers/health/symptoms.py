@@ -1,4 +1,4 @@
-"""Symptoms: what a checker has seen that would be wrong without a fault."""
+"""Symptoms: observations of a checker that count against the database unless a fault excuses them."""
 
 from collections.abc import Sequence
 from enum import StrEnum
@@ -10,7 +10,7 @@ from sunder.history.history import NEVER, Operation
 
 
 class Kind(StrEnum):
-    """The kinds of symptoms, each with its words for the docs and the report."""
+    """The kinds of symptoms. Each value is the description that the docs and the report show."""
 
     TRANSIENT_ERROR = "a timeout, a lost connection or an unavailable node"
     CLOSED_PORT = "a refused connection"
@@ -50,14 +50,14 @@ class Kind(StrEnum):
 
 class Symptom(NamedTuple):
     kinds: tuple[Kind, ...]
-    """All that it can count as. The first describes it best."""
+    """All kinds that the symptom matches. The first describes it best."""
     span: Span
     """The time in which its cause may lie."""
     node: str | None = None
     """None if it may come from any node."""
     client: int | None = None
     lines: Sequence[tuple[str, int]] = ()
-    """The texts in the node's log that belong to it, each with the latest time at which it may have been written."""
+    """The related lines of the node's log, each with the latest time at which it may have been written."""
     test: Operation | None = None
     """The fault whose outcome is judged, such as a stop. It cannot excuse itself."""
 
