@@ -15,7 +15,10 @@ T = TypeVar("T")
 Replicas = Annotated[int, msgspec.Meta(ge=0)]
 
 Losses = Literal["causal", "lww", "lww-skewed", "register", "register-causal", "register-unordered"]
-"""What may replace a write (docs/reference/checkers.md). The last three are for plain registers (checkers/registers/overwrites.py)."""
+"""The rules for which writes may replace an earlier write (docs/reference/checkers.md).
+
+The last three are for plain registers (checkers/registers/overwrites.py).
+"""
 
 SessionKind = Literal["read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads"]
 
@@ -74,7 +77,7 @@ class LoadGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     failover_seconds_max: Annotated[float, msgspec.Meta(ge=0, le=1e9)] | None = None
     """The maximum time until the others accept writes while one node is away. 0 if the run cannot test that."""
     failover_if: tuple[str, ...] = ()
-    """The states of a node that is half alive, in which it counts as away: `deaf` and `hung-disk`."""
+    """The states in which a running node counts as unavailable: `deaf` (it sends but does not receive) and `hung-disk`."""
 
 
 class LockGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -200,7 +203,7 @@ class CrashGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
 
 class DigestsGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     seconds_max: Annotated[float, msgspec.Meta(gt=0)] = 30.0
-    """How long the digest of a member may stand still while it differs from that of another member."""
+    """How long the digest of a member may stay unchanged while it differs from that of another member."""
 
 
 class OutageGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -1,4 +1,7 @@
-"""Faults as plain values, and the plans that decide which faults happen when. These are the families for `Test.faults`."""
+"""Faults as plain values, and the plans that decide when they happen.
+
+This module exports the families for `Test.faults`.
+"""
 
 from sunder.nemeses.client import CLIENT
 from sunder.nemeses.clock import clock as CLOCK

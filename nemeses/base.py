@@ -25,9 +25,12 @@ class Base(msgspec.Struct, frozen=True, tag_field="fault", forbid_unknown_fields
     """
 
     harm = Harm(0)
-    """What the fault can do to its nodes or clients. This decides what it excuses."""
+    """What the fault can do to its nodes or clients. This decides which errors, exits and outages the checkers excuse."""
     ends_like = ""
-    """Another family whose faults end a process in the same way."""
+    """The name of another family whose faults end a process in the same way.
+
+    Exits expected under it are expected here too.
+    """
     destructive = False
     """Whether the fault may destroy data that a node has acknowledged. Such faults are limited to some of the nodes, so
     that a copy of the data survives.

@@ -1,28 +1,36 @@
-"""The search of a campaign. This page is its whole policy, and decision 125 has the evidence for each rule.
+"""Decides how a campaign searches for bugs.
+
+This page has the whole policy, and decision 125 has the evidence for each rule.
 
 A job (harness/config/variation.py)
-    The seed chooses the sizes and the options. Each job has the five families of CORE, maintenance, and a few other families.
-    Only the choice of these is balanced: the least used come first, and a use with an effect counts twice. In the simulator,
-    jobs are so cheap that each gets only one separation and one crash, and the seed alone chooses.
+    The seed chooses the sizes and the options. Each job has the five fault families of CORE, maintenance, and a few other
+    families. Only the choice of these other families is balanced across jobs: the least used come first, and a use that
+    had an effect counts twice. In the simulator, jobs are so cheap that each gets only one of the SEPARATIONS (partition
+    or pause) and one kind of crash, and the seed alone chooses.
 
 Its rounds (this file)
-    A *mixed* round injects some faults at random times. They overlap, and often aim at the leader or at the last victim.
-    A *rotation* (rotation.py) keeps a changing minority away, and crashes the nodes that the majorities share.
-    The first round is mixed: a deaf leader or a hung disk, a failpoint and the other families. A rotation follows, and then
-    any unused family. After that, three rounds in four are rotations if the database has a leader, and else one in four.
+    A *mixed* round injects some faults at random times. They overlap, and often aim at the leader or at the node that
+    the previous fault hit.
+    A *rotation* (rotation.py) keeps a changing minority of the nodes unavailable, and crashes the nodes that successive
+    majorities have in common.
+    The first round is mixed. It has a leader that cannot receive or whose disk hangs, a failpoint, and the job's other
+    families. A rotation follows, and then a mixed round with any family that is still unused. After that, three rounds
+    in four are rotations if the database has a leader, and one in four if it has none.
     The run ends when its time is over, often with a crash of all nodes.
 
 Time
-    A bug needs a few events in the right order, and nobody knows how far apart. So all times are multiples of the database's
-    election timeout, and each order of magnitude is equally likely. Many steps wait for an acknowledged write instead.
+    A bug needs a few events in the right order, and the time between them is unknown. So all times are multiples of the
+    database's election timeout, and each order of magnitude is equally likely. Many steps wait for an acknowledged write
+    instead.
 
 Maintenance (maintenance.py)
-    An operation begins after each write that a step has waited for. Half of the crashes and pauses are aimed at an operation
-    on their node.
+    A maintenance operation begins after each write that a step has waited for. Half of the crashes and pauses are timed
+    to hit a node during such an operation, or right after it.
 
 Clients (harness/core/rounds/dense.py)
-    Each request costs CPU, so they come only around the steps. Requests are in flight when a fault begins. A node that is
-    cut off gets writes, and is asked for what it has missed. After a failover, clients read before they write.
+    Each request costs CPU, so clients send requests only around the steps. Requests are in flight when a fault begins.
+    Clients send writes to a node that is cut off, and read from it the keys whose updates it has missed. After a
+    failover, clients read before they write.
 """
 
 from collections.abc import Collection
@@ -58,24 +66,28 @@ RARE_EVERY = 4
 """One round in so many is of the rarer kind, and one mixed round in so many is quiet: clients rest during its faults."""
 
 INJECTIONS = (1, 4)
-"""The limits for the number of random injections in a mixed round. A partition comes before them, because all can overlap it.
-So does a failpoint, because a rotation has no time to learn functions, and lets no node outlive a file error."""
+"""The minimum and maximum number of random injections in a mixed round.
+
+A partition comes before these injections, because all of them can overlap it. A failpoint comes before them too,
+because rotations cover failpoints only in part: they have no time to learn the program's functions, and they always
+kill a node after a file error.
+"""
 
 GAP, LENGTH = (0.001, 1), (0.005, 4)
-"""The limits for the time between two injections, and for the length of a fault."""
+"""The ranges for the time between two injections, and for the length of a fault, in election timeouts."""
 
 PATIENCE = 6
-"""How long a step waits for an acknowledged write."""
+"""How long a step waits for an acknowledged write, in election timeouts."""
 
 
 def plan_last_crash(
     families: Collection[str], nodes: tuple[str, ...], after: TimedFault, draw: Draw, election_ns: int
 ) -> list[TimedFault]:
-    """Returns a round that follows the step `after`, and crashes all nodes, or nothing. The final reads then test the disks.
+    """Returns a last round that crashes all nodes after the step `after`, or an empty list. The final reads then test the disks.
 
-    It exists for databases that ignore an error of their disk, and go on from memory. Other crashes would let the nodes
-    repair each other, so all disks fill up right before this one. Half of the other runs end without it, because a restart
-    would also repair what is wrong only in memory.
+    This finds databases that ignore a disk error and keep serving from memory. If the nodes crashed at different times,
+    they could repair each other. So if the run uses `disk-full`, all disks fill up right before this crash. Half of the
+    runs without disk errors get no such round, because a restart would also repair state that is wrong only in memory.
     """
     family = next((each for each in ("power", "kill") if each in families), "")
     has_disk_errors = "disk-full" in families or "fsync" in families
@@ -92,8 +104,8 @@ def plan_last_crash(
 class DenseInjections(Injections):
     """Chooses the injections of dense rounds.
 
-    `election_ns` is the unit of all times. `failover_ns` is how long to wait until the others serve while one node is away,
-    or 0 if they need not.
+    `election_ns` is the database's election timeout, and the unit of all times. `failover_ns` is how long to wait for
+    the other nodes to serve while one node is unavailable. It is 0 if the database does not guarantee a failover.
     """
 
     ends_on_time = False
@@ -152,7 +164,10 @@ class DenseInjections(Injections):
                 self._uses[step.fault.family] += 1
 
     def _list_away(self) -> list[str]:
-        """Returns the families of this run that can take away any node, if a majority then remains."""
+        """Returns the families of this run that can make any node unavailable.
+
+        Empty if the cluster is too small to keep a majority.
+        """
         nodes, allowed = self._scope.nodes, (f for f in (*SEPARATIONS, *CRASHES) if f in self._allowed)
         possible = [f for f in allowed if {*nodes} <= {*self._scope.of(f, self._part)}]
         return possible if len(nodes) >= series.STAGES_NODES_MIN else []
@@ -185,12 +200,15 @@ class DenseInjections(Injections):
             wait_ns = min(int(WAITS["failover"] * self._election_ns), WAIT_NS_MAX)
             fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
             return [TimedFault(0, self._vary_outcome(fault)), *steps[1:]]
-        if family == "rollback":  # there must be something to undo
+        if family == "rollback":  # wait for a write, so that the rollback has something to undo
             return [steps[0], replace(steps[1], awaits_write_ns=PATIENCE * self._election_ns), *steps[2:]]
         return steps if family == "membership" or len(steps) < 2 else self._await_writes(*steps)
 
     def _aim(self, disruption: Disruption) -> Disruption:
-        """Aims half of the faults at the leader, or else at the node that has answered last. Aims a quarter at the last victim."""
+        """Aims half of the faults at the leader, and a quarter at the node that the previous fault hit.
+
+        If the database has no leader, the node that last answered a client takes the leader's place.
+        """
         leader, victim = LEADER if self._scope.leader else LAST, find_victim(disruption)
         target = choose((leader, leader, VICTIM, victim), self._draw, "aim", self.number)
         return resolve_targets(disruption, {victim: (target,)}) if victim in self._scope.nodes else disruption
@@ -201,7 +219,11 @@ class DenseInjections(Injections):
         return 0 if self._is_quiet else PATIENCE * self._election_ns
 
     def _await_writes(self, first: TimedFault, second: TimedFault, *rest: TimedFault) -> list[TimedFault]:
-        """Often injects right after an acknowledgement, and often lets the others acknowledge a write before the heal."""
+        """Makes a fault and its heal wait for acknowledged writes, each in half of the cases.
+
+        The fault is then injected right after an acknowledgement. The heal waits until the other nodes have
+        acknowledged a write that the affected nodes missed. It does so only if they are a minority.
+        """
         away = len(getattr(first.fault, "nodes", ()))
         if self._is("after-write", 2):
             first = replace(first, awaits_write_ns=self._patience_ns // 3)
@@ -210,9 +232,11 @@ class DenseInjections(Injections):
         return [first, second, *rest]
 
     def _vary_outcome(self, fault: FailpointFault) -> FailpointFault:
-        """Often replaces a fault by a file operation that fails once, or by SIGTERM. Either leads into code that rarely runs.
+        """Sometimes replaces a failpoint fault with a file operation that fails once, or with SIGTERM. Both reach code
+        that rarely runs.
 
-        They exist for errors that are ignored or mistaken for the end of a file, and for shutdowns that overtake a thread.
+        The first finds errors that are ignored or mistaken for the end of a file. The second finds races between a
+        shutdown and a thread that is still working.
         """
         nodes, wait_ns, during = fault.nodes, fault.wait_ns, fault.during
         hold_ns = STOP_HOLD_NS_MIN + fault.hold_ns
@@ -226,9 +250,10 @@ class DenseInjections(Injections):
         return fault
 
     def _weaken_leader(self, at_ns: int, *, has_slow_disk: bool) -> int:
-        """Lets the leader's disk hang, or makes it deaf once in a run, until the others serve. Returns when that is healed.
+        """Plans a fault that leaves the leader alive but unable to serve, until another node takes over. Returns when it is healed.
 
-        It exists for leaders that keep sending heartbeats, although they can serve nobody (Valkey #3861).
+        Either the leader's disk hangs, or, once in a run, the leader can send but not receive. This finds leaders that
+        keep sending heartbeats although they cannot serve any client (Valkey #3861).
         """
         scope = self._scope
         self.number += 1
@@ -251,7 +276,8 @@ class DenseInjections(Injections):
     def _wipe_isolated(self, length_ns: int) -> list[TimedFault]:
         """Cuts off as many nodes as may lose their data, sends them writes, and wipes them.
 
-        They are too few to acknowledge a write. If they do so anyway, a later repair would hide that, but now it is lost.
+        These nodes are a minority, so they must not acknowledge a write. If they do anyway, a later repair would
+        normally hide the bug. The wipe turns it into a lost write.
         """
         scope = self._scope
         nodes = shuffle_items(scope.of("wipe", self._part), self._draw, "cornered-nodes", self.number)

@@ -1,10 +1,11 @@
 """Faults at a failpoint inside the database's program: a function, a file operation or a log line.
 
-One thread is held at the failpoint, while the others go on. Then the node is killed, is stopped, loses power, or goes on
-too. Or the file operation at the failpoint fails. The failpoints are known only when the program runs, so the plan leaves
-them open, and `Catalog` chooses them during the run.
+A failpoint fault holds one thread at the failpoint, while the other threads continue. Then sunder kills the node, stops
+it, cuts its power, or releases the thread. Alternatively, the file operation at the failpoint fails. The failpoints are
+known only when the program runs, so the plan does not name them, and `Catalog` chooses them during the run.
 
-The purposes of the random numbers begin with `point`. Other names would give other numbers, also in a replay.
+The labels that this module passes to `draw` begin with `point`. Do not rename them: other labels would give other
+random numbers, also in a replay.
 """
 
 import fnmatch
@@ -22,7 +23,10 @@ from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import Restart
 
 HOLD_MS_MIN, HOLD_MS_MAX = 3, 300
-"""The range of random holds. A short hold lets no other thread get ahead. After a long one, the others wait too."""
+"""The range for how long a random fault holds a thread.
+
+With a shorter hold, no other thread gets ahead. With a longer one, the other threads end up waiting too.
+"""
 
 HOLD_NS_MAX = 5_000_000_000
 WAIT_NS_MAX = 60_000_000_000
@@ -44,16 +48,22 @@ MOMENTS = {
     SEND_UNSYNCED: 2,
     WRITE_ACROSS_SECTORS: 6,
 }
-"""The kinds of failpoints that most databases have, with their weights. A kind weighs more if data is gone or can be torn
-there, or if it shows a change of state. A fault at a random time often meets those of weight 1."""
+"""The kinds of failpoints that most databases have, called moments, each with its weight in the random choice.
+
+A kind weighs more if data has just been removed or can be torn there, or if it marks a change of state. Those of weight
+1 are so frequent that a fault at a random time often hits them anyway.
+"""
 
 ERRORS = {"open": "EMFILE", "create": "EMFILE", "allocate": "ENOSPC", "mkdir": "ENOSPC"} | dict.fromkeys(
     ("read", "write", "sync", "rename", "link", "truncate", "delete"), "EIO"
 )
-"""The file operations that can fail, each with its error. Only such a fault sees `open` and `read`."""
+"""The file operations that can fail, each with its error. `open` and `read` are failpoints only for `ErrorAtFailpoint`."""
 ANY_OPERATION, USUAL_OPERATIONS = "before *", ("before write *", "before sync *")
 RECOVERY_OPERATIONS = (("before read *", 16), (ANY_OPERATION, 64))
-"""The operations of which one fails in a recovery, each with the most that are counted."""
+"""The patterns of file operations that may fail while a node recovers.
+
+With a limit of n, one of the first n matches fails.
+"""
 
 STOP_HOLD_NS_MIN, STOP_HOLD_NS = 50_000_000, 100_000_000
 """The shortest and the usual hold before a stop. sunder needs some time to notice the held thread, and to send the signal."""
@@ -73,9 +83,15 @@ class AtFailpoint(OfNodes, frozen=True):
     wait_ns: int = 3_000_000_000
     """The maximum time to wait until a thread reaches the failpoint."""
     during: str = ""
-    """What else goes on, such as a maintenance operation. Each such activity has its own failpoints to choose from."""
+    """The activity that runs at the same time, such as a maintenance operation.
+
+    Each activity has its own set of failpoints.
+    """
     delay_ns: int = 0
-    """The time before that wait. A node that is hit while it starts spends this time on one more start."""
+    """The delay before the wait begins.
+
+    If the fault hits a node while it starts, the node uses this time for one more start.
+    """
 
     @property
     def ends_process(self) -> bool:
@@ -155,7 +171,10 @@ class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
     skip: int = 0
     """How many operations pass the failpoint before the one that fails."""
     kills: bool = True
-    """Whether the process is killed `hold_ns` later. That shows what it has failed to store, but hides a hang."""
+    """Whether sunder kills the process `hold_ns` after the error.
+
+    A kill reveals data that it failed to store, but hides a hang.
+    """
 
     @classmethod
     def find_harm(cls, fields: Mapping[str, Any]) -> Harm:
@@ -193,7 +212,10 @@ def add_power_loss(fault: KillAtFailpoint, draw: Draw, number: int) -> KillAtFai
 
 
 def vary_error(fault: ErrorAtFailpoint, draw: Draw, number: int) -> ErrorAtFailpoint:
-    """In half of the cases, lets one of the first file operations of a recovery fail instead. Most reads happen there."""
+    """In half of the cases, moves the error to one of the first file operations after a restart.
+
+    Most file reads happen then.
+    """
     if draw("point-recovery", number) % 2:
         return fault
     failpoint, most = choose(RECOVERY_OPERATIONS, draw, "point-operations", number)
@@ -207,8 +229,11 @@ def _draw_share(draw: Draw, *identity: object) -> float:
 
 
 KINDS = {"function": 3, "file": 3, "log": 1}
-"""How often each kind of failpoint is chosen, times the logarithm of its number. Programs have far more functions than other
-failpoints, so these would hardly be hit otherwise."""
+"""The weight of each kind of failpoint. `Catalog.choose` multiplies it by the logarithm of the number of failpoints of the kind.
+
+Programs have far more functions than file operations and log lines, so a uniform choice would hardly ever hit the
+latter two.
+"""
 
 LIBRARY_WEIGHT = 0.05
 """The weight of a function in a library, if a function of the database itself has the weight 1."""
@@ -220,11 +245,13 @@ CODEC = re.compile(
 """Matches the functions that only convert data. They change nothing that another thread or a recovery could see."""
 
 EXPLORING_WEIGHT, EXPLORING_HITS_MAX = 8, 4
-"""Until the first sample is complete, this is the weight of arming only DESTRUCTIVE moments. Each is dropped after this
-many hits."""
+"""The weight of the choice to arm only the DESTRUCTIVE moments. This choice exists until the first sample is complete.
+
+Each of these moments is left out of it after EXPLORING_HITS_MAX hits.
+"""
 
 UNUSUAL_WEIGHT, PREFERRED_WEIGHT = 20, 50
-"""The weights of a failpoint that no other activity passes, and of one that the test asks for."""
+"""The weights of a failpoint that only the current activity reaches, and of one that the test asks for."""
 
 
 def kind_of(name: str) -> str:
@@ -295,7 +322,10 @@ class Catalog:
         self._publishers: dict[str, str] = {}
 
     def add_sample(self, seen: Mapping[str, str]) -> None:
-        """Adds the failpoints of a short time. `seen` maps each failpoint to the publisher of its code, or to ""."""
+        """Adds the failpoints that threads passed in one short sampling period.
+
+        `seen` maps each failpoint to the publisher of its code, or to "".
+        """
         self.samples += 1
         self.add(seen)
 
@@ -304,10 +334,10 @@ class Catalog:
         self._publishers |= seen
 
     def choose_moments(self, draw: Draw, number: int) -> list[str]:
-        """Returns the patterns of the rare kinds of moments that have not been seen, and mostly one moment that has.
+        """Returns the patterns to arm: usually one moment that has been seen, and all rare kinds of moments that have not.
 
-        If all were armed, a frequent one would always come first. Even one hides those that follow it. So at first,
-        often only the DESTRUCTIVE ones are armed, which tend to come last.
+        If all moments were armed, a frequent one would always fire first. Even a single armed moment hides the moments
+        that follow it. So early in a run, this often returns only the DESTRUCTIVE ones, which tend to come last.
         """
         names = {kind: fnmatch.filter(self.seen, kind) for kind in MOMENTS}
         new = [kind for kind, weight in MOMENTS.items() if weight > 1 and not names[kind]]
@@ -324,7 +354,7 @@ class Catalog:
         ]
 
     def choose_operations(self, draw: Draw, number: int) -> list[str]:
-        """Returns the file operations to fail: one that has been seen and seldom hit, and the rare kinds that have not."""
+        """Returns the file operations that may fail: one that has been seen, preferably seldom hit, and all rare kinds not yet seen."""
         known = fnmatch.filter(self.seen, ANY_OPERATION)
         known.sort(
             key=lambda name: -math.log(_draw_share(draw, "error", number, name)) * (1 + self.hits[name])
@@ -337,9 +367,10 @@ class Catalog:
     ) -> list[str]:
         """Returns all failpoints in the order in which to arm them. The failpoints of one random kind come first.
 
-        Failpoints that are `preferred` are more likely to come early, and so are those that are not `usual`. In half of the
-        cases, rare failpoints are too. Less likely are failpoints that have been hit, codecs, the functions of large packages,
-        and libraries: code of others than the most frequent publisher.
+        A failpoint is more likely to come early if it is in `preferred`, or if it is not in `usual`. In half of the
+        cases, rarely seen failpoints are also favored. A failpoint is less likely to come early if it has been hit
+        before, or if it is a codec, a function of a large package, or library code. Code counts as a library if its
+        publisher is not the most frequent one.
         """
         sizes = Counter(map(_name_package, self.seen))
         shares = {kind: KINDS[kind] * math.log(1 + n) for kind, n in Counter(map(kind_of, self.seen)).items()}

@@ -55,7 +55,10 @@ class Settle(Base, frozen=True, tag=SETTLE, omit_defaults=True):
     family = ""
 
     quiet: bool = False
-    """Whether clients send nothing during the faults of this round. Some bugs need a last write that nothing follows."""
+    """Whether clients send nothing during the faults of this round.
+
+    Some bugs show only if no further write follows the last one.
+    """
 
 
 Disruption = (
@@ -207,7 +210,8 @@ data survives it."""
 def list_similar_families(kind: type[Action], family: str, harm: Harm) -> frozenset[str]:
     """Returns the families whose declarations in `tolerance` apply to a fault that has done this harm.
 
-    A user's fault is like the plainest built-in one for each harm that it declares.
+    For each harm that a user's fault declares, it counts as the first built-in fault in `Disruption` that has this
+    harm.
 
     >>> sorted(list_similar_families(Custom, "quota", Harm.DISK_FULL))
     ['disk-full', 'quota']

@@ -1,7 +1,7 @@
 """Crashes in a node's very first start, while its program creates its files. They come before the run, and only in lockstep.
 
-Only the node's own process is interrupted. What scripts and set-up programs, such as `initdb`, have written before it is
-synced, because a database need not survive a broken installation.
+sunder interrupts only the node's own process. It first syncs the files that scripts and set-up programs, such as
+`initdb`, have written, because a database need not survive a broken installation.
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,10 @@ from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import Restart
 
 SKIPS = ((0, 1), (2, 11), (12, 47))
-"""The node crashes once in each of these ranges of file operations. A first start has from a few to some dozens."""
+"""The node crashes once in each of these ranges of file operations.
+
+A first start performs a few to several dozen of them.
+"""
 
 
 class CrashInFirstStart(OfNodes, frozen=True):
@@ -22,7 +25,7 @@ class CrashInFirstStart(OfNodes, frozen=True):
     family, heal = "failpoint", Restart
 
     skip: int = 0
-    """How many file operations come before the one after which it crashes."""
+    """How many file operations to let pass. The node crashes right after the next one."""
 
     def problem(self) -> str:
         if len(self.nodes) != 1:
@@ -50,7 +53,10 @@ FirstStartFault = KillInFirstStart | PowerLossInFirstStart
 
 
 def choose_crashes(nodes: Sequence[str], draw: Draw, *, may_lose_power: bool) -> list[FirstStartFault]:
-    """Returns crashes of one node, each later in its start than the last one. Most programs repeat an unfinished set-up."""
+    """Returns several crashes of one node, each later in the start than the previous one.
+
+    This works because most programs repeat an unfinished set-up when they start again.
+    """
     kind = PowerLossInFirstStart if may_lose_power and draw(FIRST_START, "power") % 2 else KillInFirstStart
     node = choose(nodes, draw, FIRST_START, "node")
     return [kind((node,), between(low, high, draw, FIRST_START, low)) for low, high in SKIPS]

@@ -1,11 +1,14 @@
-"""What a fault can do to a node or a client. Checkers decide by this, and never by the name of a fault."""
+"""What a fault can do to a node or a client. Checkers decide by a fault's harm, and never by its name."""
 
 from collections.abc import Iterable
 from enum import Flag, auto
 
 
 class Harm(Flag):
-    """Each fault declares its own harm. The table in checkers/health/excuses.py says what follows from it."""
+    """The effects that a fault can have.
+
+    Each fault declares its own, and checkers/health/excuses.py says which symptoms they excuse.
+    """
 
     DOWN = auto()
     """The node's process is ended."""
@@ -25,7 +28,7 @@ class Harm(Flag):
 
     UNSYNCED_LOST = auto()
     DAMAGED = auto()
-    """Files change behind the node's back."""
+    """The content of files changes without the node's knowledge."""
     ROLLED_BACK = auto()
     WIPED = auto()
     DISK_FULL = auto()
@@ -39,7 +42,7 @@ class Harm(Flag):
     CLIENT_CUT = auto()
     """Clients cannot reach the node."""
 
-    # No fault declares the rest. The timeline adds them.
+    # No fault declares the following harms. The timeline (checkers/health/episodes.py) adds them.
     EXITED = auto()
     """The process has ended by itself."""
     BUSY = auto()
@@ -70,7 +73,7 @@ LOSES_DATA = (
 DISK_ERRORS = Harm.DISK_FULL | Harm.DISK_ERROR | Harm.FILE_ERROR
 TO_FILES = LOSES_DATA | DISK_ERRORS
 WHOLE_DISK = Harm.UNSYNCED_LOST | Harm.WIPED | Harm.ROLLED_BACK
-"""The harms that must reach all data of a node."""
+"""The harms that must apply to all of a node's data, or else the fault proves nothing."""
 
 _ADDED = Harm.EXITED | Harm.BUSY | Harm.RESTORED | Harm.SHUTDOWN | Harm.UNDECLARED
 DECLARABLE = {each.words[0]: each for each in ~(_ADDED | Harm.CLIENT_DOWN | Harm.CLIENT_FROZEN)}

@@ -51,7 +51,10 @@ def add_maintenance(
 ) -> list[TimedFault]:
     """Returns a plan with maintenance in the background, and just before half of the faults that stop a process or a thread.
 
-    Each step that waits for a write gets an operation too. The operation takes over the wait, and the step follows it.
+    Also adds an operation before each step that waits for an acknowledged write. The operation then waits for the
+    write, and the step follows it.
+    `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
+    between two operations in the background is a quarter to twice `unit_ns`.
 
     `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
     between two operations in the background is a quarter to twice `unit_ns`.
@@ -78,9 +81,10 @@ def add_maintenance(
 
 
 def _find_failover_tests(planned: Sequence[TimedFault]) -> list[tuple[int, int]]:
-    """Returns the times from a settled cluster to a fault under which it must accept a write.
+    """Returns the periods before failover tests. Each runs from the end of a round to a fault whose next step waits for a write.
 
-    A node that is still busy with an operation could delay the failover, so none begins in the background in these.
+    No background operation begins in these periods, because a node that is still busy with one could delay the
+    failover.
     """
     steps = [TimedFault(0, Settle()), *planned]
     return [
@@ -122,10 +126,10 @@ def _in_background(
 def _precede(
     event: TimedFault, operations: Mapping[str, str], earliest_ns: int, draw: Draw, *, is_aimed: bool
 ) -> tuple[TimedFault, TimedFault]:
-    """Returns an operation, and the step. It is injected during the operation, or right after it.
+    """Returns a maintenance operation, and the step `event` that is injected during the operation or right after it.
 
-    If the step `is_aimed`, the operation runs on a node that it will hit. A fault at a failpoint must then first learn the
-    failpoints of the operation, and then meet one of them. So the operation repeats.
+    If `is_aimed`, the operation runs on a node that the step will hit. A fault at a failpoint must then first learn the
+    operation's failpoints, and then hit one of them. So in that case the operation repeats.
     """
     name = shuffle_items(tuple(operations), draw, "aimed-operation", event.order)[0]
     nodes = tuple(list_victims(event.fault)) if is_aimed else (LAST,)

@@ -1,4 +1,7 @@
-"""Pins: the few random choices that a rare failure needs. They stay as they were, while an attempt draws all others anew."""
+"""Pins: the few random choices that a rare failure needs.
+
+Each attempt to reproduce the failure keeps these choices as in the original run, and draws all others again.
+"""
 
 from typing import Annotated, Literal, get_args
 
@@ -10,7 +13,7 @@ Kind = Literal["disk", "threads", "messages", "random"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 
 Choice = tuple[Kind, str]
-"""A kind of choices, and their node."""
+"""A kind of random choice, and the node that it applies to."""
 
 ALL_NODES, CLIENTS = "", "the clients"
 
@@ -25,14 +28,17 @@ Moment = Annotated[int, msgspec.Meta(ge=0, le=NEVER)]
 
 
 class Pins(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """By default, all choices are pinned. The start of the cluster, and so its first leader, always is."""
+    """Says which random choices an attempt keeps from the original run.
+
+    By default, all choices are pinned. The start of the cluster is always pinned, so its first leader stays the same.
+    """
 
     begin_ns: Moment = 0
     end_ns: Moment = NEVER
     choices: tuple[Choice, ...] = tuple((kind, ALL_NODES) for kind in KINDS)
-    """The choices that stay between these times of the run."""
+    """The choices that are pinned from `begin_ns` to `end_ns`."""
     attempt: Annotated[int, msgspec.Meta(ge=0, le=2**62)] = 0
-    """Decides all other choices. Attempt 0 is the original run."""
+    """The number of the attempt, which seeds all choices that are not pinned. Attempt 0 is the original run."""
 
     def has(self, kind: Kind, node: str) -> bool:
         return (kind, node) in self.choices or (kind, ALL_NODES) in self.choices

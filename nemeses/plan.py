@@ -89,15 +89,19 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
     protected: tuple[str, ...] = ()
     """Nodes whose links may fail, but which must not be stopped or damaged themselves."""
     excluded: tuple[str, ...] = ()
-    """The families and faults after which the database guarantees nothing."""
+    """The fault families and faults to leave out, because the database guarantees nothing after them."""
     sees_calls: bool = False
     """Whether the world can let one system call fail, hold messages back, and count them."""
     half_alive_states: tuple[str, ...] = ()
-    """The states of a leader in which the others must take over: `deaf` and `hung-disk`."""
+    """The states of a leader in which other nodes must take over: `deaf` (it sends but does not receive) and `hung-disk`."""
 
     @property
     def can_fail_calls(self) -> bool:
-        """A database that does not survive a full disk survives no other error of a file either."""
+        """Whether faults may make file operations fail.
+
+        They may not if `disk-full` is excluded: a database that cannot survive a full disk is assumed not to survive
+        other file errors either.
+        """
         return self.sees_calls and {"disk-full", tag_of(ErrorAtFailpoint)}.isdisjoint(self.excluded)
 
     def of(self, family: str, part: int) -> tuple[str, ...]:
@@ -135,7 +139,7 @@ def scheme(
 def plan_parts(
     injections: "Injections", windows: list[tuple[int, int]], interval_ns: int
 ) -> list[TimedFault]:
-    """Does what `scheme` does, with the rules of these injections."""
+    """Like `scheme`, but `injections` chooses the faults."""
     in_rounds = injections.in_rounds
     planned: list[TimedFault] = []
     late_ns = 0
@@ -153,7 +157,10 @@ def plan_parts(
 
 
 def _cut_last_round(planned: list[TimedFault], end_ns: int) -> list[TimedFault]:
-    """Lets the last round settle at this time, unless a family would then never be injected."""
+    """Ends the last round at `end_ns`, and drops later steps.
+
+    Keeps the whole plan if a family would otherwise never be injected.
+    """
     kept = [e for e in planned if e.time < end_ns - 1]
     before, after = (
         {e.fault.family for e in own if isinstance(e.fault, Disruption)} for own in (planned, kept)
@@ -168,7 +175,7 @@ def _cut_last_round(planned: list[TimedFault], end_ns: int) -> list[TimedFault]:
 
 
 def divide_into_rounds(planned: list[TimedFault], count: int, time_ns: int) -> list[TimedFault]:
-    """Makes this many rounds of equal length from a plan that is one round."""
+    """Splits a plan that has a single round into `count` rounds of equal length."""
     ends = (TimedFault(time_ns * number // count, Settle(), number - count) for number in range(1, count))
     return sorted([*planned, *ends], key=lambda e: (e.time, e.order))
 
@@ -177,12 +184,19 @@ CRASHES: dict[str, series.Crash] = {"kill": Kill, "power": PowerLoss, "stop": St
 """The families that end processes, each with its fault."""
 
 SERVED_SHARE, REST_SHARE = 0.1, 0.05
-"""The time for which clients work before the first burst of a round, and the time before each burst, as shares of the
-interval. Maintenance that a burst is aimed at begins in the latter."""
+"""Two times, as shares of the interval between bursts.
+
+SERVED_SHARE is how long clients work before the first burst of a round. REST_SHARE is the pause before each burst. A
+maintenance operation that a burst is aimed at begins in this pause.
+"""
 
 UNSETTLED_EVERY, LONG_EVERY, QUIET_EVERY = 3, 8, 8
-"""One burst in so many is followed by another, which hits the recovery. One is long, so that leases and hints expire. One
-round in so many is quiet."""
+"""How often three special cases occur, each as "one in N".
+
+UNSETTLED_EVERY: a burst is followed by another without a Settle, so that the second one hits the recovery.
+LONG_EVERY: a burst lasts LONG_FACTOR times as long, so that leases and hints expire.
+QUIET_EVERY: a round is quiet, which means that clients send nothing during its faults.
+"""
 
 LONG_FACTOR = 3
 
@@ -301,9 +315,9 @@ class Injections:
         """Returns the locks that an injection of this name holds until its faults are healed. Injections with a common lock never
         overlap.
 
-        All families that affect processes and disks share one lock. Every other family has its own lock. While a node of
-        a small cluster is away, the others would have no majority if another node failed too. A restore starts all
-        nodes, so no node may have left then.
+        All families that affect processes and disks share one lock. Every other family has its own lock. In a small
+        cluster, a membership change also blocks partitions and process faults: while one node has left, a second
+        failure would cost the majority. A backup blocks membership changes, because its restore starts all nodes.
         """
         is_small = name == "membership" and self._scope.rejoins and len(self._scope.nodes) < SMALL
         locks = {_lock(name)} | ({"partition", "processes"} if is_small else set[str]())
@@ -313,7 +327,10 @@ class Injections:
         return self.in_rounds and name in CRASHES
 
     def _stages(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
-        """Lets one crash in four come in stages. Returns nothing for all other injections."""
+        """Turns one crash in four into a crash in stages (`series.crash_in_stages`).
+
+        Returns an empty list for all other injections.
+        """
         draw, number, nodes = self._draw, self.number, self._scope.of(name, self._part)
         if not self._can_stagger(name) or len(nodes) < series.STAGES_NODES_MIN or draw("stages", number) % 4:
             return []
@@ -433,5 +450,8 @@ def creeping(nodes: tuple[str, ...], time_ns: int, interval_ns: int, draw: Draw)
 
 
 def name_in_draws(family: str) -> str:
-    """Returns the name that a family has in the purposes of random numbers, so that a saved seed keeps its plan."""
+    """Returns the label that a family has in calls of `draw`.
+
+    `failpoint` keeps the label `point`, so that saved seeds keep their plans.
+    """
     return "point" if family == "failpoint" else family

@@ -1,15 +1,15 @@
-"""Plans a rotation: a minority of the nodes is always away, and it keeps changing.
+"""Plans a rotation: a round in which a minority of the nodes is always unavailable ("away"), and this minority keeps changing.
 
-A healthy cluster has spare copies, which hide damage and repair it. In a rotation, each write has only the copies that it
-needs. Each majority shares few nodes with the one before it, often a single one: the pivot. So whatever the pivot has lost,
-forgotten or got wrong becomes the state of the cluster, and clients can see it.
+A healthy cluster has spare copies, which hide damage and repair it. In a rotation, each write has only the copies that
+it needs. Each majority shares few nodes with the previous majority, often a single one, which is called the pivot. So
+any data that the pivot has lost or corrupted becomes the state of the cluster, and clients can see it.
 
     n1  away---|            |away-------|
     n2       X |away--------|
     n3                    X             |away---      X: the pivot may crash, best at a failpoint
 
-A turn comes after the majority has acknowledged a write, or else amid its failover. In some rotations, each turn comes at
-a random message instead.
+Each change of the minority is called a turn. A turn comes after the majority has acknowledged a write, or else in the
+middle of its failover. In some rotations, each turn comes after a random number of messages between the nodes instead.
 """
 
 from collections.abc import Sequence
@@ -50,20 +50,28 @@ TURNS = (6, 14)
 
 Activity = Literal["writes", "failover"]
 WAITS: dict[Activity, float] = {"writes": 0.3, "failover": 2}
-"""How long a fault waits for its moment, during each activity. Like all times here, these are multiples of the election
-timeout."""
+"""How long a fault waits for a thread to reach its failpoint, during each activity.
+
+Like all times in this module, these are multiples of the election timeout.
+"""
 
 AT_ONCE = 0.0001
 """The time between the steps of one turn."""
 
 ARRIVAL = 0.02
-"""The time for a pivot's last acknowledgements to cross a clogged link, before and after its crash."""
+"""The time for the pivot's last acknowledgements to cross a slow link.
+
+The plan allows this time before and after its crash.
+"""
 
 CATCH_UP = 0.125
 """The time in which a node that has returned exchanges its old messages."""
 
 COUNTED_EVERY, MESSAGES = 3, (1, 16)
-"""One rotation of three nodes in so many counts messages, and each of its turns comes at one between these limits."""
+"""One in COUNTED_EVERY rotations of three nodes times its turns by counting messages.
+
+MESSAGES is the range of the count.
+"""
 
 Nodes = tuple[str, ...]
 
@@ -72,7 +80,7 @@ Nodes = tuple[str, ...]
 class Rotation:
     scope: Scope
     families: Sequence[str]
-    """Those that can take any node away."""
+    """The fault families that can make any node unavailable."""
     has_failpoints: bool
     draw: Draw
     election_ns: int
@@ -80,7 +88,11 @@ class Rotation:
     """How long a step waits for an acknowledged write."""
 
     def plan(self, failover_ns: int) -> list[TimedFault]:
-        """Returns the steps, with times from 0. With `failover_ns`, a single node is away first, until the others serve."""
+        """Returns the steps, with times from 0.
+
+        If `failover_ns` is not 0, the rotation begins with a failover test: a single node is unavailable until the
+        others accept a write, for at most this time.
+        """
         self._steps, self._turn = list[TimedFault](), 0
         self._gap, self._awaits_ns = 0.0, 0
         self._recovered: Nodes = ()
@@ -102,15 +114,17 @@ class Rotation:
         return self._steps
 
     def _plan_counted(self) -> list[TimedFault]:
-        """Each turn takes away the sender of a message. A cluster without a leader is silent, so most land in an election.
+        """Plans a rotation in which each turn waits for a random number of messages, and then takes the last sender away.
 
-        It exists for Raft's `vote-not-saved` and `commit-old-term`, which need several leaders that have only just won.
+        A cluster without a leader sends few other messages, so most turns fall into an election. This finds the planted
+        Raft bugs `vote-not-saved` and `commit-old-term`, which need several leaders that have only just been elected.
         """
         self._add(away := self._take_away(self._pick_node(is_leader=True)))
         for _ in range(max(TURNS)):
             self._turn += 1
             earlier, count = away, log_uniform(*MESSAGES, self.draw, "messages", self._turn)
-            # After a catch-up, the count begins with the next election (`late-vote-counts`).
+            # Sometimes let the nodes catch up first, so that the count begins with the next election. This finds the
+            # planted bug `late-vote-counts`.
             if self._is("after-catch-up", 2):
                 self._gap = CATCH_UP
             self._add(away := self._take_away((SENDER,)), awaits_messages=count)
@@ -124,16 +138,20 @@ class Rotation:
         return self._steps
 
     def _plan_turn(self, earlier: Disruption) -> Disruption:
-        """Lets the leader go, and the nodes of the `earlier` fault return. Returns the new fault."""
+        """Plans one turn: may crash the pivot, takes the next minority away, and heals the `earlier` fault.
+
+        Returns the new fault.
+        """
         is_amid_writes, crash = bool(self._awaits_ns), None
         if self._recovered or not is_amid_writes or (self._crashes and not self._is("spared", 4)):
             pivot = self._recovered or self._pick_node(is_amid_writes and self._is("leader-crashes", 6))
             self._add(crash := self._crash(pivot, "writes" if is_amid_writes else "failover"))
             self._gap = ARRIVAL
-            # What a recovery has spoilt shows at the next one. The pivot then leads, because the others are behind.
+            # Damage from one recovery shows in the next one, so sometimes crash the pivot twice. By then it is the
+            # leader, because the other nodes are behind.
             is_twice = is_amid_writes and not self._recovered and self._is("twice", 3)
             self._recovered = () if not is_twice else (LEADER,) if self.scope.leader else pivot
-        # If the pivot has led, this target stands for the nodes that were spared longest.
+        # If the pivot was the leader, this target stands for the nodes that have gone longest without a fault.
         self._add(away := self._take_away(self._pick_minority()))
         self._end_turn(earlier, away, crash)
         return away
@@ -141,7 +159,8 @@ class Rotation:
     def _end_turn(self, earlier: Disruption, later: Disruption, crash: Disruption | None) -> None:
         """Heals the earlier fault and the crash, in either order.
 
-        If the pivot is back first, it answers the first messages of the nodes that return (`vote-not-saved`).
+        If the pivot is back first, it answers the first messages of the nodes that return. This finds the planted bug
+        `vote-not-saved`.
         """
         if crash and self._is("pivot-first", 2):
             self._add(undo(crash))
@@ -152,20 +171,29 @@ class Rotation:
             self._add(undo(crash))
 
     def _take_away(self, nodes: Nodes) -> Disruption:
-        """After the first fault, leaves the nodes alive if possible, so that they go on in their old roles."""
+        """Returns a fault that makes these nodes unavailable.
+
+        After the first turn begins, it prefers a partition or a pause to a crash, so that the nodes keep acting in
+        their old roles.
+        """
         alive = [each for each in self.families if each in SEPARATIONS]
-        quick = [each for each in self.families if each not in ("power", "stop")]  # these two first wait
+        # these two wait before they take effect
+        quick = [each for each in self.families if each not in ("power", "stop")]
         families = alive if alive and self._turn else quick or self.families
         if (family := choose(families, self.draw, "family", self._turn)) != "partition":
             return CRASHES.get(family, Pause)(nodes)
         everyone = self.scope.of(family, 0)
-        # Their last messages arrive, and the answers come after the others have moved on (`late-answer-confirms`).
+        # The messages of these nodes still arrive, but they get the answers only after the others have moved on. This
+        # finds the planted bug `late-answer-confirms`.
         if self._turn and self._is("deaf", 2):
             return deafen(everyone, nodes, "hold" if self.scope.sees_calls else "drop")
         return Partition("isolate", block_links("isolate", everyone, nodes))
 
     def _crash(self, pivot: Nodes, activity: Activity) -> Disruption:
-        """Lets the crash wait for a moment of this activity, or else for a random time in the failover."""
+        """Returns a crash of the pivot, usually at a failpoint that it reaches during this activity.
+
+        A crash without a failpoint comes at once during writes, and after a random delay during a failover.
+        """
         wait_ns = min(int(WAITS[activity] * self.election_ns), WAIT_NS_MAX)
         if not self.has_failpoints or self._is("any-time", 6):
             if activity == "failover":
@@ -186,11 +214,17 @@ class Rotation:
 
     @property
     def _crashes(self) -> list[str]:
-        """An orderly stop loses nothing, and may wait long for the nodes that are away."""
+        """The families that can crash the pivot.
+
+        `stop` is not one: it loses nothing, and may wait long for unavailable nodes.
+        """
         return [each for each in self.families if each in HARD_CRASHES]
 
     def _pick_node(self, is_leader: bool) -> Nodes:
-        """In a dense run, the target `follower` means the one that faults have spared longest."""
+        """Returns the leader or a follower, or the next node in turn if the database has no leader.
+
+        In a dense run, the target `follower` means the follower that has gone longest without a fault.
+        """
         return (LEADER if is_leader else FOLLOWER,) if self.scope.leader else self._pick_next(1)
 
     def _pick_minority(self) -> Nodes:

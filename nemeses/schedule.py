@@ -37,7 +37,7 @@ LEFT_STARTING = "left_starting"
 """The field of a completed fault's `meta` that says whether restarted nodes were still starting."""
 
 LOOKAHEAD, LEADER_QUESTION = "lookahead", "leader-question"
-"""What a history needs for an exact schedule: a field in the `meta` of each step, and a kind of observation."""
+"""The names under which a history records the data for an exact replay: a field in each step's `meta`, and an observation."""
 
 VALUE_LIMIT = "value-limit"
 """The kind of observation with the limit for large values."""
@@ -69,16 +69,19 @@ SERIES_MAX = 1_000
 
 
 class Lookahead(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """All that a step takes from the other steps of its plan. With this, it acts the same in any schedule."""
+    """The values that a step derives from the other steps of its plan.
+
+    A step that carries them behaves the same in any schedule, even if shrinking removes the other steps.
+    """
 
     gap_ns: int = 0
     """The planned time until the next step."""
     delay_ns: Moment = 0
     """How long a heal waits, because its fault was injected late."""
     is_brief: bool = False
-    """Whether it is a pause that the node ends by itself after `gap_ns`."""
+    """Whether the step is a pause that ends by itself after `gap_ns`."""
     patience_ns: int = NEVER
-    """How long it waits for nodes that start or join."""
+    """How long the step waits for nodes that are starting or joining."""
     has_more: bool = False
     """For the end of a round: whether another one follows."""
 
@@ -98,11 +101,14 @@ class TimedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     left_starting: bool = False
     """Whether restarted nodes were still starting after this fault. A replay does not wait for them either."""
     overlaps: bool = False
-    """Whether this step began before an earlier one was proved. A replay does not wait for that proof either."""
+    """Whether this step began before the effect of an earlier step was verified.
+
+    A replay does not wait for that check either.
+    """
     awaits_write_ns: int = 0
     """In a dense plan, how long this step waits for an acknowledged write. It is injected right after that write."""
     awaits_messages: int = 0
-    """Likewise, the step is injected as the nodes that are not away send each other so many messages."""
+    """In a dense plan, the step waits until the available nodes have sent each other this many messages."""
     leader: str = ""
     lookahead: Lookahead | None = None
     """The leader and the lookahead in the original run, if its world repeats exactly."""
@@ -133,20 +139,26 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     keys: tuple[str, ...] = ()
     """Keys for the final reads. If there are none, all keys of the workload are read."""
     leader_questions: tuple[Moment, ...] = ()
-    """When sunder has asked the nodes who leads, apart from its regular questions."""
+    """The times at which sunder asked the nodes for their leader, in addition to its regular polls."""
     skipped_ticks: Annotated[int, msgspec.Meta(ge=0, le=2**40)] = 0
     roles: dict[str, str] = {}
-    """For the end of a longer run in lockstep: how much of that is missing, and the name that each node had there. With
-    these, the nodes keep their random numbers."""
+    """Set if the schedule is the last part of a longer run in lockstep.
+
+    `skipped_ticks` is the length of the part that was cut off. `roles` maps each node to the name that it had in the
+    longer run. With these, the nodes draw the same random numbers as in that run.
+    """
     fails_fast: bool = False
     """Whether a run in lockstep stops at `end` if it has failed by then, as with `--fail-fast`."""
     pins: Pins | None = None
     value_bytes_max: Annotated[int, msgspec.Meta(ge=0, le=2**24)] | None = None
     """The limit for large values in the original run. It decides which text stands for each number."""
     trial_problem: str = ""
-    """Why the original run had no larger values."""
+    """The reason why the original run could not use larger values."""
     trial_saw_damage: bool | msgspec.UnsetType = msgspec.UNSET
-    """Whether that was because a large value came back damaged. Saved only if true, so that older commits can read the file."""
+    """Whether the reason in `trial_problem` is that a large value came back damaged.
+
+    It is saved only if true, so that older versions of sunder can read the file.
+    """
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -248,14 +260,16 @@ class _FailpointEvidence(msgspec.Struct):
 
 
 def _pin_failpoint(o: Operation, fault: Action) -> Action:
-    """Gives a fault at a failpoint the failpoint that it has hit, and enough time to reach it. Leaves other faults as they are.
+    """Rewrites a failpoint fault for a replay: names the failpoint that it hit, and allows enough time to reach it.
 
-    If the fault has reached no failpoint, it gets the first one that was armed, so that a replay chooses no new one.
-    An exact schedule arms the failpoint at the original time, and turns a miss into a wait of the same length.
+    If the fault reached no failpoint, it gets the first one that was armed, so that a replay does not choose a new one.
+    In an exact schedule, the failpoint is armed at the original time, and a fault that missed becomes a wait of the
+    same length. Other faults are returned unchanged.
     """
     if not isinstance(fault, AtFailpoint) or o.complete is None or o.type != "ok":
         return fault
-    if isinstance(fault, ErrorAtFailpoint) and fault.skip:  # the count needs its pattern
+    # `skip` counts the matches of the original pattern, so keep it
+    if isinstance(fault, ErrorAtFailpoint) and fault.skip:
         return fault
     seen = msgspec.convert(o.complete.value, _FailpointEvidence).after
     if LOOKAHEAD in o.invoke.meta and seen.delay_ns is not None:
@@ -266,7 +280,8 @@ def _pin_failpoint(o: Operation, fault: Action) -> Action:
             delay_ns=seen.delay_ns,
             wait_ns=0 if is_missed and seen.delay_ns else fault.wait_ns,
         )
-    # The original first had to learn, and a replay begins to wait at once.
+    # The original fault first spent time learning the failpoints, but a replay begins to wait at once. So add that time
+    # to the wait.
     if seen.failpoint and not fault.failpoint:
         wait_ns = min(fault.wait_ns + o.complete.time - o.invoke.time, WAIT_NS_MAX)
         fault = msgspec.structs.replace(fault, wait_ns=wait_ns)
@@ -423,7 +438,7 @@ class _Script(msgspec.Struct, frozen=True):
     unhurried: bool = False
     """Whether the schedule's time stands still while nodes restart, if more nodes are taken away next."""
     lateness_max: int = NEVER
-    """If an event is later than this many nanoseconds, all later events are delayed by the rest."""
+    """If an event starts more than this many nanoseconds late, all later events are delayed by the excess."""
     lag: int = 0
     """How far the run is behind the schedule, in nanoseconds."""
     restarting_since: int = -1
@@ -482,7 +497,7 @@ def follow_schedule(
     If `unhurried`, and the next fault after a restart takes nodes away too, the restart delays all later events by the
     time that it takes. So a database that starts slowly also gets the planned time between two such faults.
 
-    If an event starts more than `lateness_max_ns` late, the rest of this time delays all later events, and the end.
+    If an event starts more than `lateness_max_ns` late, the excess delays all later events, and the end.
     """
     queues = [queue for _, queue in sorted(schedule.threads().items())]
     positions = {event.order: (q, i) for q, queue in enumerate(queues) for i, event in enumerate(queue)}

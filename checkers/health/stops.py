@@ -1,4 +1,7 @@
-"""Judges each orderly stop. A declared time to stop is a limit, apart from the time in which other faults hold the node."""
+"""Checks that each node exits within its declared time after sunder asks it to stop.
+
+Time in which another fault holds the node up, such as a pause, does not count against this limit.
+"""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -20,7 +23,7 @@ KILLED_LATE = "killed after its grace period"
 HUNG_STOP = "hung-stop"
 
 OVERDUE = "overdue"
-"""The entry in the evidence of a stop that has an `Overdue` for each node that has outlasted a declared limit."""
+"""The evidence entry of a stop that maps each node that exceeded its declared time limit to an `Overdue`."""
 
 _ADVICE = "If it may need longer, raise its declared time to stop"
 
@@ -28,12 +31,12 @@ _ADVICE = "If it may need longer, raise its declared time to stop"
 class Overdue(msgspec.Struct, frozen=True):
     limit_ns: int
     asked_ns: int
-    """When the node had got its signal, and the stop no longer held any of its threads."""
+    """When the time limit began: the node had received its signal, and sunder no longer held any of its threads."""
     killed_ns: int
 
 
 class Request(NamedTuple):
-    """sunder has asked one running node to stop."""
+    """One request from sunder to a running node to stop."""
 
     step: Operation
     node: str
@@ -48,9 +51,12 @@ def list_requests(history: History) -> Iterator[Request]:
 
 
 def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]:
-    """Yields one finding for each node that has outlasted its limit. Raises Undecidable if the evidence is malformed.
+    """Yields one finding for each node that exceeded its time limit for a stop.
 
-    If other faults may have used up some of a node's time, it was killed too early to tell. Its obligation stays open.
+    Raises Undecidable if the evidence is malformed.
+
+    If other faults may have used up part of a node's time, sunder killed it too early to call it a hang. The node's
+    obligation is then only unmet.
     """
     requests = [*list_requests(history)]
     for node in history.header.nodes:

@@ -11,7 +11,10 @@ from sunder.checkers.verdict import LOST, Anomaly, Verdict
 from sunder.history.op import BUILT_IN
 
 ALARMS = "logs"
-"""The checker of every alarm. A panic is one failure, whichever checker reports it."""
+"""The checker name in the identity of every alarm.
+
+So a panic is the same failure, whether `logs` or `crashes` reports it.
+"""
 
 
 class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -21,9 +24,12 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     checker: str
     kind: str
     origin: str = ""
-    """Names the cause, if the run does so itself. For a crash, these are the top frames of its stack trace."""
+    """The cause, if the run's own output identifies it. For a crash, these are the top frames of its stack trace."""
     log_lines: tuple[str, ...] = msgspec.field(default=(), name="marks")
-    """Templates of log lines that tell this failure from others with its symptom. Only a campaign can find them."""
+    """Templates of log lines that distinguish this failure from others with the same symptom.
+
+    Only a campaign finds them.
+    """
 
     @classmethod
     def of(cls, system: str, checker: str, anomaly: Anomaly) -> Failure:
@@ -43,7 +49,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def symptom(self) -> str:
-        """The fingerprint, but one name for all lost data of a system, whichever workload has noticed it.
+        """Like `fingerprint`, but all kinds of lost data in one system get the same name, whichever workload noticed the loss.
 
         >>> Failure("redis", "cart", "lost").symptom, Failure("redis", "lost_writes", "vanished").symptom
         ('lost/redis', 'lost/redis')
@@ -73,7 +79,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
         )
 
     def is_among(self, shown: Iterable[Failure]) -> bool:
-        """Whether the failures of a run include this one: one has its symptom, and all its log lines."""
+        """Whether one of the failures in `shown` has the same symptom as this one, and all of its log lines."""
         return any(each.symptom == self.symptom and {*self.log_lines} <= {*each.log_lines} for each in shown)
 
     def is_named(self, names: Container[str]) -> bool:
@@ -90,7 +96,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
 def list_failures(system: str, verdicts: Sequence[Verdict]) -> dict[Failure, str]:
     """Maps the failures of all invalid verdicts, in their order, to the first message of each.
 
-    Leaves out outages if a node has crashed, because they only follow from that.
+    Leaves out outages if a node has crashed, because they are probably a result of the crash.
     """
     failed = [each for each in verdicts if each.fails]
     if any(find_checker(each.checker).finds == "crash" for each in failed):

@@ -1,6 +1,7 @@
-"""Says which model of a file system a run had, and which real one can lose what its power losses have lost.
+"""Describes the file system model of a run, and which real file systems can lose the data that its power losses dropped.
 
-This is only a note in the details. Whether a failure needs such a loss takes an experiment (harness/reproduce/experiments.py).
+This is only a note in the details of the verdict. Only an experiment can show whether a failure depends on such a loss
+(harness/reproduce/experiments.py).
 """
 
 from sunder.checkers.health.episodes import timeline_of
@@ -12,12 +13,12 @@ from sunder.nemeses.harm import Harm
 
 
 def list_harsh_losses(history: History) -> list[Operation]:
-    """Returns the power losses that have lost more than ext4 can."""
+    """Returns the power losses that dropped data that ext4 would have kept."""
     return [op for op in timeline_of(history).causes if seen_after(op).get(BEYOND_EXT4)]
 
 
 def describe_file_system(history: History, verdict: Valid) -> str:
-    """Returns "" if no real node has lost power."""
+    """Returns the note about the file system, or "" if no real node lost power."""
     config = history.header.config
     if history.header.simulated or not (name := config.get("file_system")):
         return ""

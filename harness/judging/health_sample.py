@@ -1,8 +1,9 @@
-"""Keeps the few events of a long run that the checkers of health need: crashes, faults, outages and availability.
+"""Keeps the few events of a long run that the health checkers need to judge crashes, faults, outages and availability.
 
-These are the events of the nemesis and the probe, and a sample of the clients' operations. After each event of the nemesis,
-one operation of each kind, node and outcome stands for all later ones like it. Operations at the edges of an outage, and a
-few inside it, are kept too. So the sample grows with the number of faults, and not with the number of operations.
+These are the events of the nemesis and the probe, and a sample of the clients' operations. After each event of the
+nemesis, the sample keeps the first operation of each kind, node and outcome. This operation represents all later ones
+like it, and its weight counts them. Operations at the edges of an outage, and a few inside it, are kept too. So the
+sample grows with the number of faults, and not with the number of operations.
 """
 
 from collections import defaultdict, deque
@@ -19,10 +20,10 @@ from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.timeline import Timeline
 
 FIRST_EVENTS = 4_000
-"""This many events are kept completely. They show whether the nodes share their data."""
+"""The first events of a run are all kept, up to this number. They show whether the nodes share their data."""
 
 SAMPLE_NS = 10_000_000_000
-"""The longest time for which one operation stands."""
+"""The longest time for which one kept operation represents similar ones."""
 
 EARLY_FAULTS, AFTER_FAULT = 40, 200
 """After each of the first faults and heals, this many operations are kept. They show whether data crosses a partition."""
@@ -31,8 +32,11 @@ GAP_FACTOR = 10
 """A time without success is kept only if it is this many times as long as usual."""
 
 WAITING_NS = SILENCE_NS_MAX // 4
-"""During an outage, one operation is kept in this time, and so are all that take longer, and those around a longer pause.
-Otherwise, the clients would seem to be silent, which ends an outage."""
+"""During an outage, the sample keeps one operation per interval of this length.
+
+It also keeps every operation that takes longer than this, and those before and after a longer pause. Otherwise, the
+clients would seem to have stopped sending, which ends an outage.
+"""
 
 FREQUENT = frozenset({"hints", "digest"})
 FREQUENT_MAX = 4_000
@@ -41,13 +45,16 @@ FREQUENT_MAX = 4_000
 ERRORS_MAX = 10
 
 RACES_MAX = 20_000
-"""This many lost races are kept, each with its winner. One cannot stand for another, which may have had no winner."""
+"""The maximum number of lost races to keep, each with its winner.
+
+One lost race cannot represent another, because the other may have had no winner.
+"""
 
 RIVALS_MAX = 200
 """The winner of a race is searched among this many of the latest successes."""
 
 OUTCOMES_MAX = 200
-"""Failures with different errors are kept apart, until this many operations stand for others."""
+"""Failures with different error texts get separate representatives, until there are this many representatives."""
 
 
 class _Service:
@@ -87,7 +94,7 @@ class _Service:
             self.waiting[None] = op  # the latest one
 
     def keep_gap(self, kept: dict[int, Operation]) -> None:
-        """Keeps the last success, and what has waited since."""
+        """Keeps the last success, and the sampled operations that have failed or waited since then."""
         if self.last is not None:
             kept[self.last.index] = self.last
             self.gaps.add(self.last.index)
@@ -112,12 +119,18 @@ class HealthSample:
         self._nested: list[Op] = []
         self._weights: dict[int, int] = {}
         self._standing: dict[tuple[Any, ...], int] = {}
-        """The operation that now stands for each kind, node and outcome."""
+        """For each kind, node and outcome, the index of the operation that currently represents it."""
         self._served: dict[tuple[Any, str], Operation] = {}
-        """The last success of each client and kind. Only a fault after it explains a failure."""
+        """The last success of each client and kind.
+
+        A fault can explain a failure only if it was active after this success.
+        """
         self._successes = deque[Operation](maxlen=RIVALS_MAX)
         self._races: dict[Any, int] = {}
-        """For each key, the event at which a kept operation has last lost a race. Its rivals began before that."""
+        """For each key, the completion index of the last kept operation that lost a race.
+
+        Its rivals began before this event.
+        """
         self._since_index = self._until_ns = self._faults = self._wanted = self._errors = 0
         self._races_left = RACES_MAX
         self._services = defaultdict[str, _Service](lambda: _Service(self._limit_ns))
@@ -142,7 +155,7 @@ class HealthSample:
             self._nested.append(event)
 
     def add_operations(self, operations: Sequence[Operation]) -> None:
-        """Takes operations that are no part of others. No event of the nemesis may lie between their completions."""
+        """Adds top-level operations. No event of the nemesis may lie between their completions."""
         self._timeline.extend(operations)
         kept, weights, standing = self._kept, self._weights, self._standing
         services, overall = self._services, self._services[""]
@@ -193,7 +206,7 @@ class HealthSample:
                 kept[index], self._errors = op, self._errors + 1
 
     def _keep_race(self, failed: Operation) -> bool:
-        """If an operation has lost a race, keeps the successes beside it. Returns whether it has done so."""
+        """If the operation lost a race, keeps the concurrent successes on its key. Returns whether it did so."""
         if failed.complete is None or failed.error_class != "lost-race" or not self._races_left:
             return False
         self._kept |= {

@@ -350,8 +350,9 @@ def check_history(
 ) -> Result:
     """Judges a history, by default with the checkers that suit it.
 
-    If two readings fit the history and only one of them is invalid, the verdict is unknown, and names the option that
-    decides. So it is if the anomalies may come from a wrong guess.
+    Some histories of other tools can be interpreted in two ways. If only one interpretation is invalid, the verdict is
+    unknown, and names the option that selects one. The verdict is also unknown if the anomalies may come from a wrong
+    guess about the history.
     """
     result = _check_readings(found, checkers, around, waived)
     if result.verdict is Valid.INVALID and found.is_guessed and (doubt := doubt_guess(found)):
@@ -389,7 +390,7 @@ def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequ
     history = found.history
     if found.format == SUNDER:
         checkers = checkers or found.judged_by
-    else:  # the reading says what to judge, and nothing is only measured
+    else:  # for another tool's history, `found` names the checkers, and all of them count
         header = msgspec.structs.replace(
             history.header, obligations=found.judged_by, checkers=found.judged_by
         )

@@ -43,9 +43,11 @@ class JudgeProcess:
     """A `LiveJudge` in a second process. Call `start` before the run opens any connection or thread, and `close` at the end."""
 
     def __init__(self, path: Path, whole: PrefixJudge | None = None, *, reads_ahead: bool = True) -> None:
-        """In a run without windows, `whole` answers the questions, and nobody calls `conclude`.
+        """Prepares a judge for the history file at `path`.
 
-        Unless it `reads_ahead`, the judge works only during questions. Their answers then depend only on the history.
+        In a run without windows, `whole` answers the questions, and `conclude` must not be called. If `reads_ahead` is
+        false, the judge works only while it answers a question. Its answers then depend only on the history, and not on
+        timing.
         """
         self._path, self._whole, self._reads_ahead = path, whole, reads_ahead
         self._pid = 0
@@ -109,7 +111,7 @@ class JudgeProcess:
         except (EOFError, OSError):
             raise JudgeFailed(self._crash or DIED) from None
         if isinstance(message, _Crash):
-            self._crash = message.text  # nobody may await the task that gets it first
+            self._crash = message.text  # remember it, because the first task to get it may never be awaited
             raise JudgeFailed(message.text)
         if isinstance(message, _Anomaly):
             self._anomaly = message.text
@@ -148,7 +150,8 @@ class JudgeProcess:
                 if not advance():
                     pipe.poll(POLL_S)
             request: Question | _Conclude = pipe.recv()
-            # The file may grow as fast as it is read, so an anomaly must not wait for its end.
+            # The file may grow as fast as it is read. So report an anomaly at once, without waiting for the end of the
+            # file.
             while advance() and not (request == "anomaly" and self._anomaly):
                 pass
             match request:
@@ -167,7 +170,10 @@ class JudgeProcess:
 
 
 def _leave_run(pipe: Connection) -> None:
-    """Lets a copy of the run's process keep nothing but the pipe. It ignores signals, because an interrupted run needs it."""
+    """Detaches the forked process from the run: closes its inherited files except the pipe and the standard streams.
+
+    The process also ignores SIGINT, SIGTERM and SIGHUP, because an interrupted run still needs its verdict.
+    """
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     signal.set_wakeup_fd(-1)

@@ -1,4 +1,4 @@
-"""The interface of the judge of a run that is judged while it lasts. judge_process.py and prefix_judge.py implement it.
+"""The interface for judging a run while it is in progress. judge_process.py and prefix_judge.py implement it.
 
 A run knows only this interface, so a world that runs the controller elsewhere can pass the questions on.
 """
@@ -12,8 +12,12 @@ from sunder.history.op import Op
 DISK_FULL = "The disk is full, so the rest of the run could not be judged. Free some space."
 
 Question = Literal["anomaly", "any anomaly", "nodes", "unsettled", "latest"]
-"""`anomaly` judges the answers so far, and `nodes` the exits and alarms. `any anomaly` also counts a stale read that may
-yet turn out to be a lost write. The others ask for their field of `Findings`."""
+"""The questions that a run can ask its judge.
+
+`anomaly` judges the clients' answers so far. `any anomaly` also counts a stale read that may later turn out to be a
+lost write. `nodes` judges the exits and alarms. `unsettled` and `latest` ask for the field of `Findings` with that
+name.
+"""
 
 
 class Findings(msgspec.Struct, frozen=True):
@@ -32,7 +36,7 @@ class JudgeFailed(RuntimeError):
 
 
 class LiveJudge(Protocol):
-    """The judge of a run that is judged while it lasts. It begins at the first question. Its methods raise JudgeFailed."""
+    """Judges a run while it is in progress. It begins at the first question. Its methods may raise JudgeFailed."""
 
     @property
     def events(self) -> int:

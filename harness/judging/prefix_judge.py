@@ -23,7 +23,7 @@ from sunder.history.op import BACKUP, SETTLE
 
 
 class PrefixJudge:
-    """A `LiveJudge` for a run without windows. It overlooks the `ignored` kinds of failure."""
+    """A `LiveJudge` for a run without windows. It does not report failures whose fingerprint or symptom is in `ignored`."""
 
     events = 0
 
@@ -42,7 +42,8 @@ class PrefixJudge:
         elif any(op.complete is None and family_of(op) == BACKUP for op in history.nemesis):
             return Findings()  # a history that ends during a restore may look wrong
         else:
-            # Without the clients' operations, no latency is judged. Later operations may still lower it.
+            # Leave out the clients' operations, so that no latency is judged yet. Later operations may still lower the
+            # percentile.
             observations = Excerpt(history.header, history.harness_events)
             found = [
                 *_check(history, (each for each in checkers if each.proves_early())),
@@ -60,7 +61,11 @@ class PrefixJudge:
     def _find_early_kinds(
         self, history: History, checkers: Iterable[type[Checker]], question: Question
     ) -> Iterator[Verdict]:
-        """A missed failover counts only when its round has settled. Until then, the cluster may be broken for good."""
+        """Yields the anomalies of the kinds that checkers list in `early_kinds`.
+
+        A missed failover counts only after its round has settled. Until then, the cluster may be broken permanently,
+        which is another failure.
+        """
         settles = (op for op in history.nemesis if op.f == SETTLE and evidence(op).get("verified"))
         settled = NEVER if question == "any anomaly" else max((op.index for op in settles), default=0)
         for verdict in _check(history, (each for each in checkers if each.early_kinds)):

@@ -50,13 +50,16 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     trace: str | None = None
     """A hash of all events in the simulator."""
     capture: bytes = b""
-    """The messages and disk events of a red run, if the world sees them."""
+    """The messages and disk events of a failed run, if the world can record them."""
     changes: bytes = b""
-    """How the records of the built-in store's real nodes have changed in a red run."""
+    """The changes to the records on the built-in store's real nodes during a failed run."""
     coverage: dict[str, bool] = {}
     """The coverage goals of the simulator, and whether this run reached each."""
     functions: dict[str, bool] | None = None
-    """The database's own functions apart from `Test.reached`, and whether each was called. None if they were not recorded."""
+    """Maps the database's own functions, except those of `Test.reached`, to whether they were called.
+
+    None if not recorded.
+    """
 
 
 class Attempts(msgspec.Struct, frozen=True, kw_only=True):
@@ -126,7 +129,10 @@ class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def raised(self) -> Sequence[str]:
-        """Identifies the exception that has ended the run or spoiled an operation (`identify_error`). Empty if there is none."""
+        """Identifies the exception that ended the run, or that caused a harness error in an operation (`identify_error`).
+
+        Empty if none.
+        """
         events = self.history.events if self.error else ()
         spoiled = (each.meta["raised"] for each in events if {"harness_error", "raised"} <= {*each.meta})
         return self.recorded.raised or next(spoiled, ())

@@ -63,7 +63,10 @@ def history_file(path: Path) -> Path:
 
 
 def _without_links(file: Path, folder: Path) -> Path:
-    """Returns a file of a run folder. Raises UsageError if the way to it has a link, which could lead to a private file."""
+    """Returns a file of a run folder.
+
+    Raises UsageError if its path contains a symbolic link, which could lead to a private file.
+    """
     if link := limits.link_on_the_way(file, folder):
         raise UsageError(f"{link} is a symbolic link, but a run may contain only files: remove it")
     return file

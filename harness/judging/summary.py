@@ -34,7 +34,10 @@ def describe_witness(decision: Decision, history: History) -> list[str]:
 
 
 def list_limits(decision: Decision, history: History) -> list[Fact]:
-    """Returns what a verdict does not prove. An invalid one needs no limits: its failure may have cut the test short."""
+    """Returns what a verdict does not prove.
+
+    Returns nothing for an invalid verdict, whose failure may have cut the test short.
+    """
     if decision.verdict is Valid.INVALID:
         return []
     describe = list_scope if decision.verdict is Valid.VALID else _list_open
@@ -47,7 +50,11 @@ def select_facts(listed: Iterable[Fact]) -> list[Fact]:
 
 
 def _list_open(decision: Decision, history: History) -> Iterator[Fact]:
-    """Yields what a run has not proved. The gaps of lockstep may explain errors, and nodes that do not serve."""
+    """Yields the obligations that a run has not proved.
+
+    If errors or absent nodes are among the reasons, also names the Linux features that lockstep lacked, because these
+    may be the cause.
+    """
     unclear = [
         each.text
         for each in decision.obligations

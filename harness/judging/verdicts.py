@@ -77,7 +77,8 @@ def prepare_header(
     header: Header, chosen: Sequence[str] | None = None, waived: Sequence[str] = (), *, is_run: bool = True
 ) -> Header:
     """Returns the header with the obligations that count. The arguments are those of `judge`."""
-    # A history that a user wrote may list no obligations, and a stranger may have removed some from that of a run.
+    # A history that a user wrote may list no obligations. The header of a run is not trusted either, because
+    # obligations may have been removed from it.
     if is_run or not header.obligations:
         header = with_obligations(header, is_run=is_run)
     return with_waivers(with_checkers(header, chosen or ()), waived)
@@ -88,7 +89,7 @@ def conclude(history: History, verdicts: Sequence[Verdict], error: HarnessError 
     header = history.header
     causes = [*list_harness_errors(history)]
     broken = [harness_error(each.text) for each in [*filter(None, [error]), *causes][:1]]
-    if error is not None:  # if the history lacks it, it came after the last event
+    if error is not None:  # if the history does not record this error, it came after the last event
         causes.append(msgspec.structs.replace(error, since=len(history) * ("safety" in history.phases)))
     first = min((each for each in causes if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
@@ -100,10 +101,11 @@ def conclude(history: History, verdicts: Sequence[Verdict], error: HarnessError 
 
 
 def _doubt_later_events(history: History, error: HarnessError) -> MayExplain:
-    """An error may explain an anomaly unless its witness was complete before the error.
+    """Returns a function that says whether an error of sunder may have caused an anomaly.
 
-    The witness of an outage cannot show the answers that are missing. So an error may also explain it if clients went on
-    afterwards, or if a machine broke, which sunder notices late.
+    It may have, unless the anomaly's witness was complete before the error. Outages are a special case, because a
+    witness cannot show answers that never came. So the error may also explain an outage if clients continued after the
+    error, or if a test machine broke, which sunder notices late.
     """
 
     def may_explain(checker: str, anomaly: Anomaly) -> bool:
@@ -175,7 +177,10 @@ def must_exist(checkers: Iterable[str]) -> None:
 
 
 def must_be_obligations(names: Iterable[str]) -> None:
-    """Raises UsageError for a name that no obligation can have. Other runs of a campaign may have the others."""
+    """Raises UsageError for a name that no obligation can have.
+
+    Accepts names that this run lacks, because other runs of a campaign may have them.
+    """
     known = [kind for name, checker in CHECKERS.items() for kind in checker.kinds or (name,)]
     for name in names:
         if name.partition(":")[0] not in known:

@@ -1,17 +1,20 @@
 """Judges a long run in bounded memory, one window at a time. `sunder run` and `sunder check` both use it.
 
-A window is the history of one generation of keys (workloads/keys.py), so the ordinary checkers can judge it alone. When the clients have
-left a window, an auditor reads its keys, and the history says so. Then the window is judged, and its events are dropped.
-Only their place in the file and a hash of each last answer remain.
+A window is the history of one generation of keys (workloads/keys.py), so the ordinary checkers can judge it alone. When
+the clients have moved on to newer keys, a separate client, the auditor, reads the window's keys, and the history
+records that. Then the window is judged, and its events are dropped from memory. Only their position in the file and a
+hash of each key's last answer remain.
 
-Auditors read some keys again later. If such a read has the known answer, nothing changes. Otherwise, the window is read
-from the file and judged again. This also happens for any other late operation, so no history can hide an anomaly by its order.
+Auditors read some keys again later. If such a read returns the same answer, nothing changes. Otherwise, the window is
+read from the file and judged again. This also happens for any other late operation, so the order of events in a history
+cannot hide an anomaly.
 
-Some checkers, such as `lost_writes`, need a final read after the heal. For them, the auditor's read stands in. If that looks
-wrong, it may only have been stale. The window is then unsettled, and the run gives its keys real final reads.
+Some checkers, such as `lost_writes`, need a final read after the heal. They get the auditor's read in its place. If
+that read looks wrong, it may only have been stale. The window is then called unsettled, and the run gives its keys real
+final reads.
 
-A checker may call a window unknown only because nothing succeeded in it. To tell this from a real doubt, the window is
-judged together with a valid one, as it would be in the whole history.
+A checker may call a window unknown only because no operation succeeded in it. To distinguish this case from a real
+doubt, the window is judged again together with a valid one, as it would be in the whole history.
 """
 
 from __future__ import annotations
@@ -60,13 +63,13 @@ JOINED_MAX = 4
 
 AROUND_EVENTS = 1_000
 FAULTS_BEFORE, FAULTS_AFTER = 30, 100
-"""How many operations of the nemesis may explain an anomaly."""
+"""How many operations of the nemesis before and after the start of a window are used to explain its anomalies."""
 
 UNSETTLED_MAX = 3_000
 """The most keys that get final reads. If more are unsettled, the verdict is unknown."""
 
 UNSAMPLED_EVENTS_MAX = 100_000
-"""The checkers of health read a history of up to this many events whole. Of a longer one, they get a sample."""
+"""The health checkers read a history of up to this many events completely. For a longer one, they get a sample."""
 
 OF_DATA = frozenset({"replica", "hints", "homes", "quorums", "absent"})
 """The observations after the heal that checkers of data use."""
@@ -74,7 +77,7 @@ OF_DATA = frozenset({"replica", "hints", "homes", "quorums", "absent"})
 HARNESS = (NEMESIS, PROBE)
 
 NO_WINDOW = -1
-"""The window of the lasting keys, and of the one that clients use after the heal."""
+"""The window number for keys that are used during the whole run, and for the key that clients use after the heal."""
 
 
 def can_judge_windows(checker: str) -> bool:
@@ -88,13 +91,13 @@ class _Window:
     def __init__(self, number: int) -> None:
         self.number = number
         self.events: list[Op] = []
-        """Those that were not judged yet. The window of the lasting keys keeps all."""
+        """The events that were not judged yet. The window NO_WINDOW keeps all of its events."""
         self.running = 0
         self.places = array("q")
         """The first and the last index of each stretch of the file with judged events."""
         self.answers = array("Q")
         self.verdicts: dict[str, Verdict] = {}
-        """Only those that are not valid."""
+        """The verdicts on this window that are not valid, by checker."""
         self.had_companions = False
 
     def list_places(self) -> list[tuple[int, int]]:
@@ -130,7 +133,10 @@ class WindowJudge:
         self._phases: list[Op] = []
         self._after_heal: list[Op] | None = None
         self._companions: dict[str, Sequence[Op]] = {}
-        """For each checker, the smallest window that was valid."""
+        """For each checker, the events of the smallest valid window.
+
+        `_is_only_idle` judges an unknown window together with them.
+        """
         self._examples: dict[str, Verdict] = {}
         """For each checker, a valid verdict."""
         self._scopes: dict[tuple[str, str], Scope] = {}
@@ -169,7 +175,11 @@ class WindowJudge:
         return [*self._phases, *(self._fetch_latest() if "lost_writes" in self._checkers else ())]
 
     def judge_lasting_keys(self) -> None:
-        """Announces an anomaly of the keys that never retire. They are judged anew each time, so most calls do nothing."""
+        """Judges the keys that are used during the whole run, and announces an anomaly if there is one.
+
+        Each check covers all their events again. So it runs only when the history has grown enough, and most calls do
+        nothing.
+        """
         window = self._windows.get(NO_WINDOW)
         if window is None or len(self._stream) < self._lasting_index:
             return
@@ -214,7 +224,8 @@ class WindowJudge:
         )
         known |= {verdict.checker: verdict for verdict in check_all(health, others)}
         found = [known[name] for name in needed if name in known]
-        if error or any(verdicts.list_harness_errors(sample)):  # it matters when the witnesses were complete
+        # an error casts doubt on witnesses that end after it, so load them
+        if error or any(verdicts.list_harness_errors(sample)):
             sample = self._illustrate(found)
         decision = verdicts.conclude(sample, found, error)
         return Judged(decision, self._illustrate(decision.checks))
@@ -284,7 +295,7 @@ class WindowJudge:
             self._changed.add(self._watched[event.f])
 
     def _fetch(self, window: _Window) -> list[Op]:
-        """Returns all events of a window. Reads those from the file that have left the memory."""
+        """Returns all events of a window. Events that are no longer in memory are read from the file."""
         return [*chain(*self._read_places({window.number: window.list_places()})), *window.events]
 
     def _read_places(self, places: Mapping[int, Sequence[tuple[int, int]]]) -> Iterator[list[Op]]:
@@ -314,7 +325,7 @@ class WindowJudge:
         self._reads_again += sum(op.type == "ok" and op.parent is None and _is_last_read(op) for op in reads)
         if is_first or not (is_given_up or (not window.verdicts and _repeat_answers(reads, window.answers))):
             self._check(window, self._fetch(window))
-        if window.number != NO_WINDOW:  # its events lie all over the file, which is too long to read again
+        if window.number != NO_WINDOW:  # keep NO_WINDOW in memory: its events are spread over the whole file
             window.places.extend((new[0].index, new[-1].index))
             window.events = []
         del self._open[window.number]
@@ -353,7 +364,7 @@ class WindowJudge:
                 self._scopes[key] = known + proof.scope if known else proof.scope
 
     def _describe_nodes(self, events: Sequence[Op]) -> list[Op]:
-        """Returns the phases, and what was seen inside the nodes of the keys of these events."""
+        """Returns the phase events, and the observations of the nodes after the heal, restricted to the keys of these events."""
         if not (self._after_heal and events[-1].index > self._after_heal[0].index):
             return self._phases
         return [*self._phases, *_restrict(self._after_heal, _keys_in(events))]
@@ -375,7 +386,8 @@ class WindowJudge:
             if len(self._invalid) > ANOMALIES_MAX and window not in self._invalid[:ANOMALIES_MAX]:
                 more = verdict.more + len(verdict.anomalies[1:])
                 verdict = replace(verdict, anomalies=verdict.anomalies[:1], more=more)
-            # An element that the first read has missed may still arrive.
+            # Other checkers announce only after a later read, because an element that the auditor's first read missed
+            # may still arrive.
             if CHECKERS[verdict.checker].proves_early() or window.places:
                 self._announce(verdict)
         window.verdicts[verdict.checker] = verdict
@@ -530,7 +542,7 @@ def _hash_answer(read: Operation) -> int:
 
 
 def _repeat_answers(operations: Sequence[Operation], answers: Iterable[int]) -> bool:
-    """Whether these operations are only reads that failed, or that have one of the known answers."""
+    """Whether each of these operations is an audit or final read that either failed, or returned one of the known answers."""
     known = {*answers}
     return all(
         _is_last_read(op) and (op.type != "ok" or _hash_answer(op) in known)
@@ -553,7 +565,11 @@ def _as_final(history: History, reads: Sequence[Operation]) -> History:
 
 
 def _without_stand_ins(history: History, provisional: Verdict) -> Verdict:
-    """Returns what a window proves by itself, if it is not valid with the auditor's reads in place of final ones."""
+    """Judges a window again without treating the auditor's reads as final reads.
+
+    `provisional` is the verdict with these reads as final ones, and is not valid. If the window is valid without them,
+    the result is unknown, because its keys need real final reads.
+    """
     real = run_checker(provisional.checker, history)
     if real.valid is not Valid.VALID:
         return real
