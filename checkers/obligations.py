@@ -23,7 +23,7 @@ from sunder.history.own_keys import is_own_key
 
 
 class Status(StrEnum):
-    """What became of an obligation."""
+    """The outcome of an obligation."""
 
     MET = "met"
     BROKEN = "broken"
@@ -34,7 +34,7 @@ class Status(StrEnum):
 
 
 class Obligation(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that a run must prove, such as `linearizability` or `node:n1`, and what became of it."""
+    """Something that a run must prove, such as `linearizability` or `node:n1`, with its outcome."""
 
     name: str
     checker: str
@@ -64,7 +64,7 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     checks: tuple[Verdict, ...] = ()
     """The verdict of each checker, the most important first."""
     obligations: tuple[Obligation, ...] = ()
-    """All that the run had to prove, and whether each one is met, broken, open or waived."""
+    """Everything that the run had to prove, each with its status: met, broken, open or waived."""
 
 
 HARNESS = "harness"
@@ -73,7 +73,7 @@ HARNESS = "harness"
 FAILED = "sunder failed"
 
 PROGRESS = "progress"
-"""The obligation that is open if sunder has stopped a run whose simulated time hardly passed."""
+"""The obligation that is open if sunder stopped a run because its simulated time hardly advanced."""
 
 MayExplain = Callable[[str, Anomaly], bool]
 """Says whether an error of sunder may have caused an anomaly of the checker with this name."""
@@ -127,9 +127,10 @@ def decide(
     """Returns the verdict of a run: invalid if an obligation is broken, valid if all are met, else unknown.
 
     `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
-    caused, so that they prove nothing. If a verdict is a harness error, so is the run's, unless it is invalid.
-    `doubts` say where sunder has departed from the user's description, or from Linux. If the cluster never formed,
-    no anomaly proves anything.
+    caused, so that they prove nothing. If a checker's verdict is a harness error, the run's verdict is too, unless it
+    is invalid. `doubts` list where sunder has deviated from the user's description of the database, or where lockstep
+    lacks a feature of Linux. An anomaly that one of them explains proves nothing. If the cluster never formed, no
+    anomaly proves anything.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]
@@ -141,7 +142,8 @@ def decide(
     def find_cause(checker: str, anomaly: Anomaly) -> str:
         if is_split:
             return "the cluster never formed"
-        if failure and not anomaly.trace and failure(checker, anomaly):  # no error explains a stack trace
+        # An error of sunder never excuses a stack trace.
+        if failure and not anomaly.trace and failure(checker, anomaly):
             return FAILED
         return next((d.text for d in doubts if d.explains(find_checker(checker), anomaly)), "")
 
@@ -167,7 +169,10 @@ def decide(
 
 
 def _added_by(verdict: Verdict, names: Sequence[str]) -> list[str]:
-    """Returns the obligations that a checker names in its verdict. If the test has none for it, it gets one."""
+    """Returns the obligations that a checker names in its verdict.
+
+    If it names none, and the test has no obligation for this checker, returns one with the checker's name.
+    """
     named = [each.obligation for each in (*verdict.proofs, *verdict.anomalies) if each.obligation]
     return named or ([verdict.checker] if verdict.checker not in map(checker_of, names) else [])
 
@@ -206,7 +211,10 @@ def _breaks(anomaly: Anomaly, obligation: str) -> bool:
 def _apply_causes(
     obligation: Obligation, causes: Sequence[tuple[Anomaly, str]], *, failed: bool
 ) -> Obligation:
-    """Opens a broken obligation again if sunder may have caused all its anomalies. `causes` say how, or are empty."""
+    """Changes a broken obligation to open if sunder may have caused all of its anomalies.
+
+    `causes` pairs each anomaly with a text that says how sunder may have caused it, or with "".
+    """
     own = [(each, cause) for each, cause in causes if _breaks(each, obligation.name)]
     if obligation.status is not Status.BROKEN or not (own or failed):
         return obligation
@@ -216,7 +224,7 @@ def _apply_causes(
 
 
 def _reopen_obligation(obligation: Obligation, cause: str) -> Obligation:
-    """Opens a broken obligation again, because sunder may have broken it, and not the database."""
+    """Changes a broken obligation to open, because sunder may have broken it, and not the database."""
     if obligation.status is not Status.BROKEN:
         return obligation
     return replace(obligation, status=Status.OPEN, text=f"{cause}, which may explain this: {obligation.text}")
@@ -235,9 +243,10 @@ def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bo
 
 
 def _importance(verdict: Verdict) -> tuple[bool, ...]:
-    """Crashes and alarms come first, because other anomalies are often their consequences. Lost data comes next,
-    and then members that differ, because both last longer than a wrong answer. Otherwise, the workload's keys
-    come before sunder's own.
+    """The sort key for verdicts: crashes and alarms come first, because other anomalies are often their consequences.
+
+    Lost data comes next, and then members whose data differs, because both last longer than a wrong answer. Among the
+    rest, anomalies on the workload's keys come before those on keys that sunder added.
     """
     found = find_checker(verdict.checker).finds if verdict.fails else ""
     return (
@@ -274,5 +283,5 @@ def sort_open(found: Iterable[Obligation]) -> list[Obligation]:
 
 
 def _cause_first(name: str) -> bool:
-    """Sorts the open obligations first that often keep others open."""
+    """A sort key that puts `formation`, `heal` and `restore` first, because they are often the reason why others are open."""
     return name.partition(":")[0] not in ("formation", "heal", "restore")

@@ -96,13 +96,16 @@ def list_exits(history: History) -> Sequence[Exit]:
 
 
 def select_records(history: History, name: str) -> Sequence[Operation]:
-    """Returns the complete record of `logs` or `processes`. If the run has ended early, returns the partial ones."""
+    """Returns the last complete observation `logs` or `processes`. If the run ended before it, returns the partial ones."""
     probes = history.select_observations(name)
     return [each for each in probes if not is_partial(each)][-1:] or probes
 
 
 def is_partial(probe: Operation) -> bool:
-    """Whether a record has only what was new at its time. It can break an obligation, but not meet one."""
+    """Whether an observation lists only the findings since the previous one.
+
+    It can break an obligation, but not meet one.
+    """
     return bool(probe.meta.get("partial"))
 
 
@@ -110,7 +113,7 @@ MAJORITY_WRITE = "majority-write"
 
 
 class MajorityWrite(msgspec.Struct, frozen=True):
-    """sunder has tried to write a canary while just a majority was running."""
+    """An attempt of sunder to write a test key (a canary) while a minority was paused, so that only a bare majority ran."""
 
     paused: tuple[str, ...]
     seconds: float
@@ -127,7 +130,7 @@ SILENCE = "silence"
 
 
 class Silence(msgspec.Struct, frozen=True):
-    """A node that has survived an error of its disk has answered none of sunder's requests after the heal."""
+    """Records a node that kept running after a disk error, but answered none of sunder's requests after the heal."""
 
     node: str
     seconds: float

@@ -32,7 +32,7 @@ CHECKERS = Registry[type[Checker]]("checker", dict(map(_locate, BUILT_IN)))
 
 
 def find_checker(name: str) -> type[Checker]:
-    """Returns a checker for its traits. If it is in a plugin that is not loaded, returns one with the default traits."""
+    """Returns a checker's class, to read its attributes. If its plugin is not loaded, returns a class with the defaults."""
     return CHECKERS.get(name) or type("Missing", (Checker,), {"name": name})
 
 
@@ -69,7 +69,8 @@ def read_level(checker: str, level: Any) -> Any:
         raise ValueError(
             f'False would judge nothing; to leave it out, add `checks = sunder.Checks(waived={{"{checker}": REASON}})`'
         )
-    if isinstance(parameters, dict) and isinstance(kind.usual_level, str):  # they must not weaken the level
+    # Parameters must not weaken the usual level.
+    if isinstance(parameters, dict) and isinstance(kind.usual_level, str):
         own = cast("dict[str, Any]", parameters)
         name = str(own.get("consistency", kind.usual_level))
         parameters = {**named[name], **own} if name in consistent else own

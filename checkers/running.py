@@ -82,7 +82,7 @@ def _with_witnesses(history: History, verdicts: list[Verdict], around: Around) -
     from sunder.checkers.witness.subhistory import Source  # noqa: PLC0415  valid histories do not need it
 
     def judge(verdict: Verdict) -> Callable[[History], Verdict] | None:
-        """Returns the checker of a verdict about data, if its first damage can be found."""
+        """Returns a function that reruns the verdict's checker, or None if `damage.py` cannot examine this verdict."""
         found = CHECKERS[verdict.checker].first_anomaly and verdict.fails and verdict.anomalies
         return partial(_judge_part, verdict.checker) if found and damage.applies(history) else None
 

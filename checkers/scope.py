@@ -83,7 +83,7 @@ def _cover_each_kind(history: History) -> dict[str, Scope]:
 
 
 def _cover_columns(history: History) -> dict[str, Scope]:
-    """Does the same for a large history, without an object for each operation."""
+    """Like `_cover_each_kind`, but for a large history: it creates no object for each operation."""
     from sunder.history.columns import OK  # noqa: PLC0415  loads numpy
 
     table, found = history.columns, dict[str, Scope]()

@@ -81,15 +81,21 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     table: tuple[tuple[str, ...], ...] = ()
     """Rows of text that explain the anomaly better than its operations do. The first row has the titles."""
     origin: str = ""
-    """Names the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
+    """Identifies the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
     node: str = ""
     """The node that has crashed, raised an alarm, hung, or differs from the others. Empty if no single node has."""
     at_ns: int | None = None
     """The latest possible time of a crash or an alarm, or the time by which a node should have stopped."""
     newer_value: str = ""
-    """If a register has returned an older value: `missed`, or `gone` if the final reads lack the newer one."""
+    """Set if a register returned an outdated value.
+
+    `missed` means that the read missed the newer value. `gone` means that the final reads lack it too.
+    """
     suspects: tuple[int, ...] = ()
-    """If answers conflict, and the last one is not the likeliest to be wrong: the operations of the witness that are."""
+    """The operations of the witness whose answers are most likely wrong.
+
+    It is set only if answers conflict, and an earlier answer is at least as likely to be wrong as the last one.
+    """
 
     @property
     def proof(self) -> tuple[int, ...]:
@@ -112,7 +118,7 @@ class Proof(msgspec.Struct, frozen=True):
     scope: Scope | None = None
     """What the proof covers. Only a proof that covers something is met."""
     is_untested: bool = False
-    """Whether it is open only because the seed gave it no chance. Other seeds of a campaign can then prove it."""
+    """Whether it is open only because this seed happened not to test it. Other seeds of a campaign can then prove it."""
 
     def __post_init__(self) -> None:
         if self.is_met and not (self.scope and self.scope.count > 0):
@@ -132,7 +138,7 @@ def mark_unmet(obligation: str, reason: str) -> Proof:
 
 
 def mark_untested(obligation: str, reason: str) -> Proof:
-    """Like `mark_unmet`, if the test has missed something by chance, and the database has done nothing suspicious."""
+    """Like `mark_unmet`, for a test that missed something by chance, while the database did nothing suspicious."""
     return Proof(obligation, False, readable(reason), is_untested=True)
 
 
@@ -212,8 +218,11 @@ class Checker:
     subject: ClassVar[Literal["answers", "replicas", "run"]] = "answers"
     """What it judges: the answers that clients got, the replicas after the heal, or the nodes and faults of any run."""
     finds: ClassVar[Literal["crash", "alarm", "loss", "divergence", "delivery", "outage", ""]] = ""
-    """What its anomalies mean. Crashes are reported first, then alarms, losses and divergence. A wrong delivery loses no data.
-    An outage after a crash is no further bug."""
+    """The category of its anomalies. Crashes are reported first, then alarms, losses and divergence.
+
+    `delivery` means that messages were delivered wrongly, which does not count as lost data. An `outage` in a run with
+    a crash does not count as a separate bug.
+    """
 
     # When it counts
     guarantee: ClassVar[Any] = None
@@ -222,13 +231,19 @@ class Checker:
     levels: ClassVar[tuple[str, ...]] = ()
     """The consistency levels at which it can judge. If there are several, the guarantee's `consistency` chooses one."""
     usual_level: ClassVar[str | bool | None] = True
-    """The level of a database that names none. True means the defaults of the guarantee. With None, it must name one."""
+    """The level for a database that declares none.
+
+    True means the defaults of the guarantee. None means that the database must declare a level.
+    """
     other_levels: ClassVar[Mapping[str, Any]] = {}
     """Further names of levels, each with the guarantee that it stands for."""
     also_reads: ClassVar[tuple[str, ...]] = ()
     """Other checkers whose guarantees it needs to know."""
     only_if_guaranteed: ClassVar[bool] = False
-    """Whether it runs only if it counts, for example because it is expensive. Otherwise, it may run as a measurement."""
+    """Whether it runs only if it counts for the verdict, for example because it is expensive.
+
+    Otherwise, it may also run as a measurement.
+    """
     kinds: ClassVar[Mapping[str, str]] = {}
     """The kinds of obligations that it proves, each with its claim. By default, it proves one, which has its own name."""
     needs_recovery: ClassVar[bool] = False
@@ -238,22 +253,35 @@ class Checker:
     judges_windows: ClassVar[bool] = False
     """Whether it can judge the operations on a few keys without the rest of the history."""
     needs_final_reads: ClassVar[bool] = True
-    """If not, no beginning of a valid history may be invalid, even while some operations are open."""
+    """Whether it needs the final reads after the heal.
+
+    If False, sunder may run it on an unfinished history. It must then never find an anomaly in a prefix of a valid
+    history, even while some operations have not completed.
+    """
     keeps_anomalies: ClassVar[bool] = False
-    """Whether the same holds for a checker that needs the final reads, because they only show further anomalies."""
+    """Whether an anomaly in a prefix of a history is final, although the checker needs the final reads.
+
+    This is true if the final reads can only reveal further anomalies.
+    """
     early_kinds: ClassVar[tuple[str, ...]] = ()
-    """If that holds only for some kinds of its anomalies, these kinds. Only a run without windows looks for them."""
+    """The kinds of anomaly that are final in a prefix of a history, if not all of its kinds are.
+
+    Only a run without windows looks for them early.
+    """
     spans_keys: ClassVar[bool] = False
     """Whether it also judges the order in which a client uses different keys."""
     watches: ClassVar[str] = ""
-    """The observation that can break its claim during the run."""
+    """The name of an observation that can break its claim during the run. sunder reruns the checker as these arrive."""
 
     # For witnesses (checkers/witness/)
     key_holds: ClassVar[Literal["values", "object", "counter", "other"]] = "other"
     """What a key holds: values such as siblings or elements of a set, a linearizable object, a counter, or something else."""
     first_anomaly: ClassVar[Literal["by-prefix", "by-write", ""]] = ""
-    """How to find the anomaly that came first: by judging shorter histories, because no later operation can make them
-    valid, or by the time of the lost write. If this is set, sunder also looks for the node and the fault behind it."""
+    """How to find the anomaly that happened first. If this is set, sunder also looks for the node and the fault behind it.
+
+    `by-prefix` judges ever shorter prefixes of the history. It requires that no later operation can make an invalid
+    prefix valid. `by-write` compares the times of the lost writes.
+    """
 
     def check(self, history: History) -> Verdict:
         """Judges a history. May raise `Undecidable`."""
@@ -276,7 +304,10 @@ class Checker:
 
     @classmethod
     def list_linked_nodes(cls, history: History) -> Iterable[str]:
-        """Returns the nodes that are seen to share data, if only this checker can read the answers that show it."""
+        """Returns the nodes that demonstrably share data, for `formation`.
+
+        Override this if only this checker can interpret the answers that show it.
+        """
         return ()
 
     @classmethod
@@ -385,7 +416,7 @@ class Findings:
     ) -> None:
         """Adds an anomaly. `explain(*of)` describes it, but is called only if the verdict shows the anomaly.
 
-        With `key`, anomalies on sunder's own keys make room for those of the workload.
+        If `key` is one of sunder's own keys, the anomaly ranks below those on the workload's keys.
         """
         self.kinds[kind] += 1
         place = kind not in LOST, self.rank.index(kind), is_own_key(key), sorted({*witness})
@@ -416,8 +447,8 @@ def _sort_anomalies(
 ) -> list[Anomaly]:
     """Puts lost data first, and then the workload's operations before sunder's own. The first anomaly is the headline.
 
-    All kinds of lost data are one symptom (harness/judging/failure.py), so the most common one leads. Other kinds keep
-    their rank, because the first of them names the failure.
+    All kinds of lost data count as one symptom (harness/judging/failure.py), so the most common one comes first. Other
+    kinds keep the order of the checker's `rank`, because the first of them names the failure.
     """
     if isinstance(checker, str) or not checker.rank:
         return sorted(anomalies, key=lambda a: (a.kind not in LOST, is_own_key(a.key)))

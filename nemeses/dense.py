@@ -63,7 +63,10 @@ CORE = (*SEPARATIONS, *HARD_CRASHES, "failpoint")
 """The families that rotations use."""
 
 RARE_EVERY = 4
-"""One round in so many is of the rarer kind, and one mixed round in so many is quiet: clients rest during its faults."""
+"""One round in this many is of the less common kind (mixed round or rotation).
+
+Also, one mixed round in this many is quiet: clients send nothing during its faults.
+"""
 
 INJECTIONS = (1, 4)
 """The minimum and maximum number of random injections in a mixed round.
@@ -232,11 +235,10 @@ class DenseInjections(Injections):
         return [first, second, *rest]
 
     def _vary_outcome(self, fault: FailpointFault) -> FailpointFault:
-        """Sometimes replaces a failpoint fault with a file operation that fails once, or with SIGTERM. Both reach code
-        that rarely runs.
+        """Sometimes replaces a failpoint fault with a file operation that fails once, or with SIGTERM.
 
-        The first finds errors that are ignored or mistaken for the end of a file. The second finds races between a
-        shutdown and a thread that is still working.
+        Both reach code that rarely runs. The first finds errors that are ignored or mistaken for the end of a file. The
+        second finds races between a shutdown and a thread that is still working.
         """
         nodes, wait_ns, during = fault.nodes, fault.wait_ns, fault.during
         hold_ns = STOP_HOLD_NS_MIN + fault.hold_ns

@@ -354,7 +354,11 @@ class Catalog:
         ]
 
     def choose_operations(self, draw: Draw, number: int) -> list[str]:
-        """Returns the file operations that may fail: one that has been seen, preferably seldom hit, and all rare kinds not yet seen."""
+        """Returns the file operations that may fail.
+
+        These are one operation that has been seen, preferably a seldom hit one, and all rare kinds of operation that
+        have not been seen.
+        """
         known = fnmatch.filter(self.seen, ANY_OPERATION)
         known.sort(
             key=lambda name: -math.log(_draw_share(draw, "error", number, name)) * (1 + self.hits[name])

@@ -53,8 +53,6 @@ def add_maintenance(
 
     Also adds an operation before each step that waits for an acknowledged write. The operation then waits for the
     write, and the step follows it.
-    `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
-    between two operations in the background is a quarter to twice `unit_ns`.
 
     `operations` maps each name to its target, such as `leader`, or to "" if the operation can run on any node. The time
     between two operations in the background is a quarter to twice `unit_ns`.

@@ -44,7 +44,7 @@ def order_events(schedule: Schedule, matching: Matched) -> Schedule:
 
 
 def loosen(schedule: Schedule) -> Schedule:
-    """Removes the parts of a schedule that are valid only with the exact timing of the original run, such as lookaheads and pins."""
+    """Removes the parts of a schedule that are valid only with the exact timing of the original run."""
 
     def loosen_step(step: TimedFault) -> TimedFault:
         if isinstance(fault := step.fault, AtFailpoint) and step.lookahead:
@@ -127,7 +127,7 @@ def _predecessors(matching: Matched) -> Iterator[tuple[Event, list[int]]]:
         while completions and completions[0][0] < (o.invoke.time, o.index):
             _, earlier, before, other = completions.popleft()
             if isinstance(before, TimedFault) and isinstance(before.fault, AtFailpoint):
-                # nothing waits for this fault, because a node reaches most failpoints only while clients keep sending
+                # Nothing waits for this fault, because a node reaches most failpoints only while clients keep sending.
                 continue
             completed[other].append((before.time, before.order))
             completed[other, earlier.key].append((before.time, before.order))

@@ -177,7 +177,7 @@ class Rotation:
         their old roles.
         """
         alive = [each for each in self.families if each in SEPARATIONS]
-        # these two wait before they take effect
+        # These two wait before they take effect.
         quick = [each for each in self.families if each not in ("power", "stop")]
         families = alive if alive and self._turn else quick or self.families
         if (family := choose(families, self.draw, "family", self._turn)) != "partition":

@@ -268,7 +268,7 @@ def _pin_failpoint(o: Operation, fault: Action) -> Action:
     """
     if not isinstance(fault, AtFailpoint) or o.complete is None or o.type != "ok":
         return fault
-    # `skip` counts the matches of the original pattern, so keep it
+    # `skip` counts the matches of the original pattern, so keep it.
     if isinstance(fault, ErrorAtFailpoint) and fault.skip:
         return fault
     seen = msgspec.convert(o.complete.value, _FailpointEvidence).after

@@ -61,7 +61,7 @@ class KeyCounts(msgspec.Struct):
 
 
 class ConvergenceCounts(KeyCounts):
-    """The same for a database whose hints were observed."""
+    """Adds statistics about hints, for a database whose hints were observed."""
 
     hints_seen: int = 0
     """The number of durable hints that were observed. Each hint is counted once."""
@@ -130,7 +130,8 @@ def _judge_times(
     keys_differ: bool,
 ) -> list[Anomaly]:
     """Judges the digests at the end, and the convergence times."""
-    # Digests also cover writes that were never acknowledged. So the limit applies to them only if there is no better time.
+    # Digests also cover writes that were never acknowledged. So `seconds_max` applies to them only if no convergence
+    # time was measured while clients wrote.
     is_quiet = all(each.agreement.is_quiet for each in times if each.agreement.rounds)
     waits = [*filter(None, (guarantee.digests_seconds, guarantee.seconds_max if is_quiet else None))]
     found: list[Anomaly] = []
@@ -144,7 +145,11 @@ def _judge_times(
 
 
 def _evidence(measured: Measured | None, times: Sequence[Measured]) -> dict[str, Any]:
-    """Shows the times of the rounds, unless quiet replicas still differed at the end of the run."""
+    """Returns the evidence with the convergence times of the rounds.
+
+    Uses the comparison at the end of the run instead if the rounds have no times. It does so too if they were only
+    compared while no client wrote, and the replicas still differed at the end.
+    """
     shown = summarize(times)
     if measured is not None and (
         shown is None or (measured.agreement.seconds is None and shown.seconds is not None and shown.is_quiet)

@@ -57,7 +57,7 @@ class Siblings(Checker):
             wrong = Findings(self.rank) if graph.truncated else found
             wrong.include(duplicates(((r.op, r.ids) for r in several), graph.puts, "sibling"))
             _find_false_concurrency(graph, several, restored, wrong)
-            # If the final reads differ, a replica is only behind, and the checker `convergence` judges that.
+            # If the final reads differ, a replica is merely lagging, and the checker `convergence` judges that.
             agreed = history.header.has_quorums or len({frozenset(r.ids) for r in graph.finals}) == 1
             if agreed and graph.final is not None and len(graph.final.value or ()) > 1:
                 counts.keys_with_siblings += 1
@@ -101,7 +101,7 @@ def _find_false_concurrency(
 
 
 def _is_forgotten(graph: Graph, write: Any, ancestor: Any, restored: Sequence[Restored]) -> bool:
-    """Whether a restore may have undone the writes through which this one has replaced its ancestor.
+    """Whether a restore may have undone the intermediate writes through which `write` replaced `ancestor`.
 
     A client keeps its context across a restore. The database then cannot know what an undone write had replaced.
     """

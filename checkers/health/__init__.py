@@ -23,14 +23,17 @@ Faults make even a correct database misbehave. This package uses five rules to d
        recovery.py                a node hangs, or something never recovers   invalid
        failover.py, members.py    a majority accepts no write                 invalid
 
-   What never works again is not valid even with an excuse, but unknown. So is a stop that was hindered for a part of its
-   time. The verdict lists what was excused, and by which row. To mend a false alarm, change a row, and no checker.
+   In two cases, an excuse makes the run only unknown, and not valid: if something never works again, and if a fault
+   hindered a node's stop for a part of its time limit. The verdict lists what was excused, and by which row. To fix a
+   false alarm, change a row of the table, and not a checker.
 
-5. A run must prove that it has tested something. `faults.py` proves that faults took effect and ended, `availability.py`
-   that clients were served, `sentinels.py` that a loss would have shown, and `formation.py` that there was one cluster.
-   A crash may leave clients no chance, so the operations after its restart test it too.
+5. A run must prove that it has tested something. `faults.py` proves that faults took effect and ended.
+   `availability.py` proves that clients were served, `sentinels.py` that lost data would have been noticed, and
+   `formation.py` that the nodes formed one cluster. Every operation may fail while a node is down, so the operations
+   after its restart also count as a test of the crash.
 
-If sunder itself may have caused an anomaly, that is no excuse: `deviations.py` and `gaps.py` make the run unknown.
+An anomaly that sunder itself may have caused is not excused. Instead, `deviations.py` and `gaps.py` make the run
+unknown.
 
 Whole runs, windows and `--fail-fast` all use these checkers. The report reads the same timeline.
 """

@@ -14,8 +14,7 @@ them as an observation `convergence`.
 
 `measure` reads the comparison at the end of the run, which begins with the phase `recovery`. Older histories have only
 this comparison. The built-in store reports a digest of each token range for it. For any other database, the harness
-reads every key
-through every node, and records the result as an observation `agreement`.
+reads every key through every node, and records the result as an observation `agreement`.
 """
 
 from bisect import bisect_left

@@ -317,7 +317,7 @@ def _name_refusing_nodes(history: History, standbys: tuple[str, ...]) -> list[st
 
 
 def _is_proved_by_rounds(history: History, windows: list[tuple[int, int]]) -> bool:
-    """Whether the run consists of rounds, and clients sent at least one request while a fault was active.
+    """Whether the seed planned the run in rounds, and clients sent at least one request while a fault was active.
 
     A fault may make every operation fail. In such a run, the successes before and after the faults prove the load.
     """

@@ -401,7 +401,8 @@ def _is_part_of(child: Exit, ended: Exit) -> bool:
 def _may_give_up(excuses: Excuses, ended: Exit, child: Child) -> bool:
     """Whether the start of the cluster or a fault explains that a child has failed.
 
-    A task that began under a fault, such as a transfer, may fail in any way. An older worker may only lose its peer.
+    A child that began during a fault, such as a data transfer, may fail in any way. A worker that is older than the
+    fault may only exit as after an uncaught exception, for example because it lost its peer.
     """
     began = msgspec.structs.replace(
         ended, running_ns=ended.running_ns - child.age_ns, at_ns=ended.at_ns - child.age_ns + HELPER_NS

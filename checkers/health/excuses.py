@@ -229,7 +229,8 @@ class Excuses:
         return [*_list_declared(self._history)]
 
     def _get_index(self, symptom: Symptom) -> "_Index":
-        # A declared exit is also expected at the next start of its own node, so each node has its own covers.
+        # A declared exit is also expected during the next start of the symptom's node, so alarms need one index per
+        # node.
         key = symptom.kinds, symptom.node if Kind.ALARM in symptom.kinds else None
         if key not in self._indexes:
             self._indexes[key] = _Index(self._make_covers(*key))

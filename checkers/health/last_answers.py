@@ -20,8 +20,7 @@ def list_last_answers(
 ) -> list[Step]:
     """Returns the last operation that each node answered before `end_ns`, followed by each node's first unanswered one after it.
 
-    Leaves out the nodes that have no such unanswered operation. Returns nothing for an excerpt of a history, because it
-    may lack these operations.
+    Leaves out the nodes that have no such unanswered operation.
 
     Returns nothing for an excerpt, because it may lack these operations.
     """

@@ -193,7 +193,7 @@ def _sorted_out(
     excepted = [f"a known line of {node}: {each.text[:100]}" for each in said if each.kind == "known"]
     for alarm in alarms:
         if cover := excuses.excuse(_describe_alarm(history, node, alarm, said)):
-            # other disk alarms only report the injected fault, so they need no remark
+            # Other disk alarms only report the injected fault, so they need no remark.
             if cover.excuse.declared or alarm.kind != "disk":
                 excepted.append(f"an alarm of {node}, {cover}")
         elif _gave_up_early(history, node, alarm):

@@ -47,8 +47,7 @@ OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""
 
 KIND_GAP = 20
-"""If only one kind of operation fails, this is an outage only if it lasts this many times the average time between two
-successes of this kind.
+"""If only one kind of operation fails, its outage must last this many times its average time between two successes.
 
 The reason is that some kinds, such as `cas`, often fail in a healthy database. Errors that last longer than the user's
 limit count regardless of this factor.

@@ -3,7 +3,7 @@
 One lost write can cause thousands of anomalies, and most of them involve healthy nodes too. This file asks the same checker
 again, with parts of the history:
 
-- The shortest beginning of the history that is invalid contains the first anomaly.
+- The shortest prefix of the history that is invalid contains the first anomaly.
 - If the history is valid without the answers of one node, this node differs from the others.
 
 It changes only how anomalies are ordered and described, never the verdict.
@@ -50,7 +50,10 @@ def applies(history: History) -> bool:
 
 
 def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker: type[Checker]) -> Verdict:
-    """Puts the anomaly first that became visible first. Those of sunder's own operations count only if there are no others."""
+    """Moves the anomaly that became visible first to the front.
+
+    Anomalies in operations that sunder added to the workload are chosen only if there are no others.
+    """
     if len(verdict.anomalies) < 2:
         return verdict
     has_clients = not is_about_own_operations(history, verdict.anomalies[0])
@@ -87,7 +90,9 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker
 
 
 def explain_damage(history: History, verdict: Verdict, judge: Judge, original: Verdict) -> Verdict:
-    """Adds the node that differs and the fault before it to the first anomaly, and names lost writes as such.
+    """Adds the node that gives wrong answers, and the preceding fault, to the first anomaly.
+
+    Relabels stale reads that are lost writes.
 
     `original` is the verdict before `with_first_anomaly`.
     """
@@ -135,7 +140,7 @@ def _visible_at(history: History, anomaly: Anomaly) -> int:
 
 
 def _informs(op: Operation) -> bool:
-    """Whether an answer says more than that a write has succeeded."""
+    """Whether an answer reveals something about the data, beyond the fact that a write succeeded."""
     done = op.complete
     if done is None or done.type != "ok":
         return False
@@ -143,9 +148,11 @@ def _informs(op: Operation) -> bool:
 
 
 def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | None:
-    """Returns the only node without whose answers there is no anomaly. At least two other nodes must have answered
-    after the first anomaly began, because of two nodes, either may be the wrong one. No node differs if all of them
-    lack the same write at the end."""
+    """Returns the one node whose answers cause all anomalies: without them, the history is valid. Otherwise, returns None.
+
+    At least two other nodes must have answered after the first anomaly began, because with only two nodes, either may
+    be the wrong one. Also returns None if all nodes lack the same write at the end.
+    """
     begin = min(first.proof, default=0)
     answering = {op.node for op in history.client if op.node and op.index >= begin and _informs(op)}
     last = [op for op in history.client if op.type == "ok" and op.key == first.key and op.meta.get("final")]
@@ -230,7 +237,7 @@ def _first_destroying_fault(history: History, write: Operation, end: int) -> Ope
 
 
 def keep_decided(history: History, verdict: Verdict) -> Verdict | None:
-    """Returns the verdict on a run that has not ended, without the stale reads that may still turn out to be lost writes.
+    """Removes the stale reads that may still turn out to be lost writes from the verdict on an unfinished run.
 
     Returns None if no anomaly is left.
     """
@@ -241,10 +248,10 @@ def keep_decided(history: History, verdict: Verdict) -> Verdict | None:
 
 
 def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
-    """Calls a stale read a lost write if the write is gone for good."""
+    """Relabels a stale read as a lost write if the write is permanently gone."""
     if not _is_lost(history, anomaly):
         return anomaly
-    if anomaly.suspects:  # its message has both readings
+    if anomaly.suspects:  # its message already names both answers that may be wrong
         return replace(anomaly, kind="lost")
     rest = anomaly.message.removeprefix("Stale read")
     return replace(
@@ -253,10 +260,11 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
 
 
 def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
-    """Whether a stale read shows a write that is gone for good.
+    """Whether a stale read shows a write that is permanently gone.
 
-    This is so if a fault hit the node that had acknowledged the write, no node ever returned the newer value again, and
-    this node returned the older value afterwards, in a whole cluster. Returns None if only the last of these is missing.
+    Three conditions must hold. A fault hit the node that had acknowledged the write. No node ever returned the newer
+    value again. And that node returned the older value afterwards, while no node was cut off or paused. Returns None if
+    only the last condition is missing.
     """
     if anomaly.kind != "stale-read":
         return False
@@ -281,12 +289,16 @@ def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
 
 
 def _may_meet_old_leader(history: History, read: Operation) -> bool:
-    """Whether a node was cut off or frozen during a read, or just before it. Any node may pass a read on to that one."""
+    """Whether some node was cut off or paused during a read, or just before it.
+
+    That node may be a deposed leader with stale data, and any node may have forwarded the read to it.
+    """
     if read.invoke.meta.get("final"):
         return False
     timeline = timeline_of(history)
     for each in timeline.select(Harm.CUT | Harm.FROZEN):
-        settle = timeline.find_settle(each.cause)  # it waits for the cluster before it reads any key
+        # A settle step waits for the cluster to recover before it reads any key.
+        settle = timeline.find_settle(each.cause)
         end_ns = settle.invoke.time if settle else each.possible.end_ns + AFTERMATH_SECONDS * SECOND
         if each.possible.begin_ns <= read.end_ns and read.invoke.time < end_ns:
             return True

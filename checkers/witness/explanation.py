@@ -87,7 +87,7 @@ def _is_flat(value: Any) -> bool:
 
 
 def describe_options(meta: Mapping[str, Any], quorums: Mapping[str, Any] = {}) -> str:
-    """Names the options of a request that affect its result. `quorums` are those that it has by default.
+    """Names the options of a request that affect its result. `quorums` has the defaults for those that it does not set.
 
     >>> describe_options({"w": 3, "ttl_seconds": 2, "id": 7}, {"w": 2, "pw": 0}), describe_options({})
     (' (W=3, TTL 2 s)', '')
@@ -211,7 +211,10 @@ def _shared_keys(operations: Iterable[Operation]) -> set[Any]:
 
 
 def select_shown(anomaly: Anomaly, witness: Iterable[Operation]) -> list[Operation]:
-    """Leaves out the faults that are only near the proof. They help shrinking, but would look like causes."""
+    """Leaves out the faults that are only context, and not part of the proof.
+
+    They help shrinking, but would look like causes.
+    """
     return [op for op in witness if op.process != NEMESIS or op.index not in anomaly.context]
 
 
@@ -280,7 +283,7 @@ class WitnessText:
         if self._quorums and op.f == "get" and op.invoke.meta.get("final"):
             return " (from all primary replicas)"
         names = {"get": ("r", "pr"), "put": ("w", "pw"), "delete": ("w", "pw")}.get(op.f, ())
-        held = {HOLD: op.meta[HOLD]} if HOLD in op.meta else {}  # a lock has it in the answer
+        held = {HOLD: op.meta[HOLD]} if HOLD in op.meta else {}  # for a lock, the hold time is in the answer
         return describe_options(op.invoke.meta | held, {name: self._quorums.get(name) for name in names})
 
     def primaries_text(self) -> str:

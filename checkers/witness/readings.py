@@ -1,11 +1,12 @@
-"""Decides which answer to accuse if two answers contradict each other.
+"""Decides which answer to report as wrong if two answers contradict each other.
 
 A checker reports the later one, because that is where it notices the contradiction. But the earlier one may be wrong
 instead. For example, one read shows a write that timed out, and many later reads show that it never took effect.
 
-This file judges the key again with the same checker. It forgets the answers of one side, one by one, until the
-contradiction is gone. The side that needs fewer wrong answers is accused. If both need as many, the headline says so.
-Only the description changes, never the verdict or the kind of an anomaly.
+This file judges the key again with the same checker, once for each explanation ("reading"): the earlier answers are
+wrong, or the later ones. It removes the answers of one side, one by one, until the contradiction is gone. The side that
+needs fewer removals is reported as wrong. If both need the same number, the message says so. Only the description
+changes, never the verdict or the kind of an anomaly.
 """
 
 from collections.abc import Iterator, Sequence
@@ -37,7 +38,7 @@ KINDS = {
     "counter": ("impossible-answer",),
     "bank": ("impossible-answer",),
 }
-"""The anomalies whose message accuses one answer, although their proof may rest on another one."""
+"""The kinds of anomaly whose message blames one answer, although another answer in their proof may be the wrong one."""
 
 READS = ("get", "read", "balances")
 
@@ -45,7 +46,7 @@ EVENTS_MAX = 100_000
 """The maximum number of events to judge for one verdict. Ten elements of an answer count as one event."""
 
 LATER_MAX = 100
-"""So many operations after the witness can speak for its last answer. Final reads always can."""
+"""How many operations after the witness are examined as support for its last answer. Final reads are always examined."""
 
 COUNTED_MIN = 10
 """The later answers are counted up to this number, or until they outnumber the earlier ones."""
@@ -66,7 +67,7 @@ def weigh_readings(source: Source, verdict: Verdict, checker: Checker) -> Verdic
 
 
 class _Readings:
-    """Counts the wrong answers that each reading needs. Raises TooLargeToCut once EVENTS_MAX is reached."""
+    """Counts how many answers must be wrong under each explanation. Raises TooLargeToCut once EVENTS_MAX is reached."""
 
     def __init__(self, source: Source, checker: Checker) -> None:
         self._source, self._checker = source, checker
@@ -94,7 +95,10 @@ class _Readings:
         return _describe(anomaly, earlier, later, is_cut=len(later) == limit)
 
     def _blame_earlier(self, first: Operation, last: Operation) -> list[Operation]:
-        """Returns the earlier answers that are wrong if `last` is right, the latest first. Returns none if it cannot be."""
+        """Returns the earlier answers that must be wrong if `last` is right, the latest first.
+
+        Returns an empty list if `last` cannot be right.
+        """
         wrong = [first]
         while answers := self._find_conflict(wrong, [last]):
             if not (earlier := [op for op in answers if op.end < last.end]):
@@ -148,7 +152,10 @@ class _Readings:
         return sorted(filter(shows_state, operations), key=attrgetter("end"))
 
     def _forget(self, op: Operation) -> Operation | None:
-        """Returns what is left of an operation without that which it shows. A write stays acknowledged."""
+        """Returns the operation without the state that its answer reveals, or None if nothing remains.
+
+        A write stays acknowledged.
+        """
         assert op.complete is not None, op
         if self._has_model:
             return Operation(op.invoke, replace(op.complete, value=models.UNKNOWN), op.parent)
@@ -160,10 +167,13 @@ def _count_elements(value: Any) -> int:
 
 
 def _describe(anomaly: Anomaly, earlier: list[Operation], later: list[Operation], *, is_cut: bool) -> Anomaly:
-    """`earlier` has at most as many answers as `later`. With `is_cut`, there may be more later ones."""
+    """Rewrites an anomaly's message to name both explanations: either the `earlier` answers are wrong, or the `later` ones.
+
+    `earlier` has at most as many answers as `later`. With `is_cut`, the count of `later` stopped at a limit.
+    """
     first, last, is_tie = earlier[0], later[0], len(earlier) == len(later)
     did, then_did = _describe_answer(first, last), _describe_answer(last, first)
-    if did == then_did:  # a write between them is the heart of the anomaly, and may be what is wrong
+    if did == then_did:  # the anomaly is about a write between them, which may itself be the wrong part
         note = f"; or else the earlier {first.f} (event {first.index}) is wrong"
         return replace(anomaly, message=anomaly.message + note)
     where = "" if anomaly.key is None else f" of {anomaly.key}"
@@ -188,7 +198,7 @@ def _describe(anomaly: Anomaly, earlier: list[Operation], later: list[Operation]
 
 
 def _describe_answer(op: Operation, other: Operation) -> str:
-    """Says what an operation has shown. Of a set, names only the elements in which it differs from the other answer."""
+    """Says what an operation returned. For a set, names only the elements in which it differs from the other answer."""
     value: Any = op.value
     if op.f == "cas" and isinstance(asked := op.invoke.value, list | tuple):
         return f"{'found' if op.type == 'ok' else 'did not find'} {ids(cast('list[Any]', asked)[:1])}"

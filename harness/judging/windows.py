@@ -224,7 +224,7 @@ class WindowJudge:
         )
         known |= {verdict.checker: verdict for verdict in check_all(health, others)}
         found = [known[name] for name in needed if name in known]
-        # an error casts doubt on witnesses that end after it, so load them
+        # An error casts doubt on witnesses that end after it, so load them.
         if error or any(verdicts.list_harness_errors(sample)):
             sample = self._illustrate(found)
         decision = verdicts.conclude(sample, found, error)
