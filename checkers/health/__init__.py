@@ -1,18 +1,20 @@
 """Checks the run itself: whether nodes and clients stayed healthy, and whether the faults took effect.
 
-Faults make correct databases misbehave. This package tells that from a bug, by five rules.
+Faults make even a correct database misbehave. This package uses five rules to distinguish such behavior from a bug.
 
 1. There is one timeline (`episodes.py`). It alone pairs faults with heals, and asks `heals.py` whether a heal has worked.
    An episode is one cause on one node or client: a fault, an exit, or maintenance. It has a harm, such as DOWN or
    DISK_FULL, which each fault declares itself.
 
-2. An episode has two spans. It is certain from its proved effect to the start of its heal, and only this span counts as
-   time under a fault. It is possible from its request to its proved heal, and only this span excuses anything.
+2. An episode has two time spans. The `certain` span runs from the proof that the fault took effect to the start of its
+   heal. Only this span counts as time under a fault. The `possible` span runs from the request to inject the fault to
+   the proof that it was healed. Only this span can excuse a symptom.
 
-3. There is one table of excuses (`excuses.py`). A row names symptoms, the harm that can cause them, how far this harm
-   reaches, and when the excuse ends. No row names a fault. The user's `tolerance` adds rows.
+3. There is one table of excuses (`excuses.py`). An excuse is a rule that accepts a symptom as an expected result of a
+   fault. A row names symptoms, the harm that can cause them, on which nodes this harm must be, and when the excuse
+   ends. No row names a specific fault. The user's `tolerance` adds rows.
 
-4. A checker describes what it sees as a symptom, and asks the table. What no row excuses counts:
+4. A checker describes what it sees as a symptom, and looks it up in the table. Without an excuse, the verdict is:
 
        errors.py                  an operation has failed                     unknown
        outages.py                 clients have waited longer than the limit   invalid
@@ -21,14 +23,17 @@ Faults make correct databases misbehave. This package tells that from a bug, by 
        recovery.py                a node hangs, or something never recovers   invalid
        failover.py, members.py    a majority accepts no write                 invalid
 
-   What never works again is not valid even with an excuse, but unknown. So is a stop that was hindered for a part of its
-   time. The verdict lists what was excused, and by which row. To mend a false alarm, change a row, and no checker.
+   In two cases, an excuse makes the run only unknown, and not valid: if something never works again, and if a fault
+   hindered a node's stop for a part of its time limit. The verdict lists what was excused, and by which row. To fix a
+   false alarm, change a row of the table, and not a checker.
 
-5. A run must prove that it has tested something. `faults.py` proves that faults took effect and ended, `availability.py`
-   that clients were served, `sentinels.py` that a loss would have shown, and `formation.py` that there was one cluster.
-   A crash may leave clients no chance, so the operations after its restart test it too.
+5. A run must prove that it has tested something. `faults.py` proves that faults took effect and ended.
+   `availability.py` proves that clients were served, `sentinels.py` that lost data would have been noticed, and
+   `formation.py` that the nodes formed one cluster. Every operation may fail while a node is down, so the operations
+   after its restart also count as a test of the crash.
 
-If sunder itself may have caused an anomaly, that is no excuse: `deviations.py` and `gaps.py` make the run unknown.
+An anomaly that sunder itself may have caused is not excused. Instead, `deviations.py` and `gaps.py` make the run
+unknown.
 
 Whole runs, windows and `--fail-fast` all use these checkers. The report reads the same timeline.
 """
