@@ -1,4 +1,7 @@
-"""Owns the time of a campaign. Each phase gets a share of what is left, so unused time passes on."""
+"""Divides the time of a campaign among its phases.
+
+Each phase gets a share of the remaining time, so the time that one phase does not use goes to the later ones.
+"""
 
 from __future__ import annotations
 
@@ -14,13 +17,19 @@ PREPARE, RECHECK = 0.15, 0.5
 """The largest shares for a smoke test or the build of a clean clone, and for repeating the runs of open failures."""
 
 BACKLOG = 0.5
-"""The largest share for the shrinking, and then for the tracing, that a resumed campaign has left undone."""
+"""The largest share that a resumed campaign spends on shrinking left over from the last command.
+
+The same limit then applies to leftover tracing (finding the commit that caused a failure).
+"""
 
 SHRINK, TRACE, TRACE_SECONDS_MAX = 0.2, 0.4, 3600.0
-"""The shares that the search leaves to shrinking and to other commits, if these have work."""
+"""The shares that the search reserves for shrinking and for testing other commits, if those phases have work."""
 
 FIRST_TRACE = 0.25
-"""In the first campaign, all failures may be old. Its preparation and other commits together get only this share."""
+"""The share that a first campaign may spend on its preparation and on testing other commits, together.
+
+It is small because the failures of a first campaign may all be old.
+"""
 
 BASE_MIN = 0.05
 """The smallest share that the search of a pull request leaves for trying its last failure on the base."""
@@ -45,12 +54,15 @@ class Deadline:
 
 @dataclass(frozen=True)
 class Turn:
-    """One turn of searching, shrinking and tracing. The first two deadlines hold only if a later phase has work."""
+    """One cycle of searching, shrinking and tracing.
+
+    The two deadlines apply only if there is something to shrink or to trace.
+    """
 
     last_job: Deadline
     """No job begins after it."""
     search: Deadline
-    """Running jobs are stopped."""
+    """Jobs that are still running at this time are stopped."""
     shrink_share: float
     """The part of the remaining time that shrinking gets."""
 
@@ -68,7 +80,7 @@ class Budget:
     done_share: float = 0.0
     """The part of the listed jobs that have ended."""
     list_rows: Callable[[], Sequence[Row]] = tuple
-    """Says what the workers are doing."""
+    """Returns one progress row for each busy worker."""
 
     @property
     def end(self) -> Deadline:
@@ -76,26 +88,32 @@ class Budget:
         return Deadline(self.began + self.seconds - min(CLOSE * self.seconds, CLOSE_SECONDS_MAX))
 
     def take(self, share: float) -> Deadline:
-        """Returns the time at which this share of the rest is spent."""
+        """Returns the time at which this share of the remaining time will be used up."""
         return Deadline(time.monotonic() + share * self.end.seconds_left) if share else Deadline(0)
 
     def take_seconds(self, seconds: float) -> Deadline:
         return Deadline(min(self.end.at, time.monotonic() + seconds))
 
     def allow_tracing(self, *, is_first: bool) -> float:
-        """Returns how many seconds the search may lose to other commits in all. Call it when the preparation has ended."""
+        """Returns the total number of seconds that may be taken from the search to test other commits.
+
+        Call it when the preparation has ended.
+        """
         if is_first:
             return min(self.began + FIRST_TRACE * self.seconds - time.monotonic(), TRACE_SECONDS_MAX)
         return min(TRACE * self.seconds, TRACE_SECONDS_MAX)
 
     def leave_for_base(self, job_seconds: float) -> Deadline:
-        """Returns when the search of a pull request must end, so that the base can be built, and repeat such a job."""
+        """Returns when the search of a pull request must end.
+
+        That leaves time to build the base commit, and to repeat a job of `job_seconds` on it.
+        """
         if self.seconds == inf:
             return self.end
         return Deadline(self.end.at - min(BASE_MIN * self.seconds + job_seconds, TRACE * self.seconds))
 
     def plan_turn(self, *, shrinks: bool, trace_seconds: float) -> Turn:
-        """Divides the rest among the phases that this campaign has."""
+        """Divides the remaining time among the search, shrinking (if `shrinks`) and tracing."""
         trace = min(TRACE, max(0, trace_seconds) / max(1, self.end.seconds_left))
         reserve = (shrink := SHRINK if shrinks else 0) + trace
         return Turn(self.take(1 - reserve), self.take(1 - reserve / 2), shrink and shrink / reserve)

@@ -56,7 +56,10 @@ SEEDS = 10**12
 """A campaign draws its first seed below this, so that two that start together do not repeat each other."""
 
 FOLDERS_MAX = 20
-"""The most run folders with the same symptoms, for each fault, option and log line. Each takes about 1 MB."""
+"""How many run folders to keep with the same symptoms, counted separately for each fault, option and log line.
+
+A folder takes about 1 MB.
+"""
 
 REFRESH_SECONDS, REFRESH_SHARE = 10.0, 0.02
 """The summary and the page of a running campaign are renewed this often, but take at most this share of the time."""
@@ -109,7 +112,11 @@ class Campaign:
         return not self._is_resumed
 
     def _remember(self, since: datetime) -> None:
-        """Hashes the files that the runs of open failures have read. Lists what other commands have found `since`."""
+        """Catches up with earlier commands.
+
+        Hashes the files that the runs of open failures have read. Then adds to the log any new failures in the attempts
+        that other commands have saved after `since`.
+        """
         nights = {each.last_seen.campaign for each in self.summary.unproved}
         self._hash_inputs(
             hashes.merge(each for each in select(self.log.records, Hashes) if each.campaign in nights)
@@ -122,7 +129,11 @@ class Campaign:
         self._refresh()
 
     def _allow_tracing(self) -> float:
-        """If the test is as new as the campaign, the failures are probably older than both."""
+        """Returns how many seconds may be spent on other commits.
+
+        A first campaign gets none if the previous commit has no test yet, because its failures are then probably older
+        than the test.
+        """
         if not (self.plan.traces and self.plan.repository):
             return 0
         if self._is_first and not self.plan.repository.has_older_test():
@@ -131,7 +142,10 @@ class Campaign:
 
     @property
     def _is_first(self) -> bool:
-        """Whether the failures may all be old. It is then more useful to shrink them than to trace them."""
+        """Whether this is the first campaign, so that its failures may all be old.
+
+        It is then more useful to shrink them than to look for the commits that caused them.
+        """
         return self.summary.previous is None and not (self._is_resumed or self.plan.base)
 
     def _check_build(self, last: Started) -> None:
@@ -151,7 +165,8 @@ class Campaign:
     def run(self) -> None:
         """Works until the budget is spent, or nothing is left to do. Raises MachineProblem if it cannot go on."""
         self._recheck(self.budget.take(shares.RECHECK))
-        if self._is_resumed and not self.plan.base:  # the user has resumed in order to finish this
+        # The user has resumed in order to finish the shrinking and tracing.
+        if self._is_resumed and not self.plan.base:
             self._shrink(end := self.budget.take(shares.BACKLOG), end)
             self._trace(self.budget.take(shares.BACKLOG))
         while True:
@@ -171,7 +186,10 @@ class Campaign:
     # The phases
 
     def _recheck(self, end: Deadline) -> None:
-        """Repeats the open failures that this build has not shown. Those that have not passed since then come first."""
+        """Repeats the runs of the open failures that this build has not shown.
+
+        Failures whose run has not passed since they were last seen come first.
+        """
         self._rechecked |= {each.run for each in self.log.select(Recheck) if each.passes is not None}
         for entry in sorted(self.summary.unproved, key=lambda each: not each.awaits_recheck):
             then = entry.example.job.settings
@@ -195,7 +213,11 @@ class Campaign:
                 self._refresh()
 
     def _search(self, turn: Turn) -> None:
-        """Runs jobs. A pull request examines each failure at once, because one that is new decides it."""
+        """Runs jobs.
+
+        For a pull request, the search pauses at each failure to examine it, because a single new failure decides the
+        verdict.
+        """
 
         def choose(full: Collection[str]) -> Job | None:
             is_due = turn.last_job.has_passed() or (self.plan.base and self.summary.red)
@@ -231,9 +253,9 @@ class Campaign:
         return self.budget.leave_for_base(self.planner.longest_seconds) if self.plan.base else self.budget.end
 
     def _shrink(self, own_end: Deadline, latest_end: Deadline) -> None:
-        """Shrinks until `own_end`. While nothing can be traced, a run may also take the time until `latest_end`.
+        """Shrinks failed runs until `own_end`, or until `latest_end` while no failure is ready to be traced to its commit.
 
-        Further runs of a bug wait until it is traced.
+        Once one run of a bug is shrunk, its other runs are not shrunk until the bug has been traced.
         """
         began, jobs, end = _now(), dict[str, Outcome](), latest_end
 
@@ -266,7 +288,7 @@ class Campaign:
                 self._refresh()
 
     def _try_base(self, end: Deadline) -> None:
-        """Lets the base of a pull request repeat the failed runs, before any time is spent on them."""
+        """Repeats the failed runs of a pull request on its base commit, before any time is spent on shrinking them."""
 
         def step(checkout: Checkout) -> bool:
             entry, run = self._list_untried()[0]
@@ -291,13 +313,19 @@ class Campaign:
         self._refresh()
 
     def _may_trace_on(self) -> bool:
-        """Whether other commits get all the time that is left. The verdict on a pull request depends on them."""
+        """Whether testing other commits may use all the remaining time.
+
+        It may if no jobs are left, or for a pull request, whose verdict depends on the result.
+        """
         return bool(self.plan.base) or not self.planner.has_jobs
 
     def _test_commits(
         self, list_work: Callable[[], Sequence[object]], step: Callable[[Checkout], bool], end: Deadline
     ) -> None:
-        """Makes steps in a copy of the repository while there is work and time, and until one returns False."""
+        """Calls `step` repeatedly with a copy of the repository.
+
+        Stops when there is no work or no time left, or when `step` returns False.
+        """
         if end.has_passed() or not list_work():
             return
         assert self.plan.repository is not None
@@ -306,7 +334,7 @@ class Campaign:
             with copy_repository(self.plan.repository) as checkout:
                 while not end.has_passed() and list_work() and step(checkout):
                     self._refresh()
-            if checkout.is_restored:  # the same code may give other bytes
+            if checkout.is_restored:  # rebuilding the same code may give a binary with another hash
                 self.hashes |= self._hash_users_build()
         except subprocess.CalledProcessError as problem:
             screen.note(f"no earlier commit can be tested: {explain(problem)}")
@@ -353,13 +381,19 @@ class Campaign:
         return [(each, run) for each in entries if (run := commits.choose_run_for_base(each))]
 
     def _list_untraced(self) -> list[Entry]:
-        """Returns the entries that other commits can say more about. Failures come before reasons for being unknown."""
+        """Returns the entries that are not yet fully traced on other commits.
+
+        Failures come first. For a pull request, the reasons why jobs were unknown follow.
+        """
         reasons = self._list_traceable(Valid.UNKNOWN) if self.plan.base else []
         entries = [*self._list_traceable(Valid.INVALID), *reasons]
         return [each for each in entries if not (each.trace and each.trace.is_complete)]
 
     def _list_affordable(self) -> list[Entry]:
-        """Returns those of them that need not wait for a small run. The verdict on a pull request cannot wait."""
+        """Returns the untraced entries that can be traced in the remaining time, because their run is shrunk or short enough.
+
+        For a pull request, returns all of them, because its verdict depends on them.
+        """
         seconds = inf if self.plan.base else self.budget.end.seconds_left / commits.ATTEMPTS_MIN
         return [e for e in self._list_untraced() if e.example.small or e.example.job.seconds < seconds]
 
@@ -382,7 +416,11 @@ class Campaign:
         return frozenset(failure.symptom for each in present for failure in (each.failure, *each.also))
 
     def _notice(self, job: Outcome, attempt: Path, build: str) -> None:
-        """Appends a saved attempt that shows a new failure. On another `build`, it is new only if no run has shown it."""
+        """Appends a saved attempt to the log if it shows a new failure.
+
+        `build` is empty if the attempt ran on the build under test. On another build, a failure counts as new only if
+        no run in the log has shown it.
+        """
         known = self._list_known()
         if build:
             runs = (each for each in self.log.records if isinstance(each, Outcome))
@@ -406,12 +444,16 @@ class Campaign:
         """Judges the jobs that were running when a command was stopped or killed."""
         for job in self.log.list_begun():
             here = replace(job, folder=str(self.plan.folder / name_run(job.folder)))
-            with suppress(NotWritten):  # the next job may have a proof
+            with suppress(NotWritten):  # go on, because the next job may have proved a failure
                 self._keep(job, here.judge(STOPPED))
         self_test.judge_begun_jobs(self.log)
 
     def _keep(self, job: Job, outcome: Outcome) -> None:
-        """Appends an outcome. Deletes its folder if there are enough like it, and its seed gives the same run."""
+        """Appends an outcome to the log.
+
+        Deletes the run folder of a failure if enough similar folders are kept, and its world is deterministic, so that
+        the seed can reproduce it.
+        """
         folder, s = Path(job.folder), outcome.settings
         if outcome.failures and find_world(s.world).deterministic:
             symptoms = frozenset(failure.symptom for failure, _ in outcome.failures)
@@ -428,7 +470,10 @@ class Campaign:
                 point_latest(self.plan.folder, self.plan.folder / outcome.run)
 
     def _announce(self, job: Job, outcome: Outcome) -> None:
-        """Prints each kind of failure when it first occurs. It is then in the summaries, even if the campaign is killed."""
+        """Prints each kind of failure when it first occurs.
+
+        Also rewrites the summaries at once, so that they list the failure even if the campaign is killed.
+        """
         assert outcome.verdict is not None
         self._counts[outcome.verdict] += 1
         shown = outcome.failures if outcome.verdict is Valid.INVALID else outcome.failures[:1]
@@ -492,7 +537,10 @@ class Campaign:
         return self.summary
 
     def _doubt_new_build(self) -> None:
-        """Notes what has changed while the jobs ran. Such a campaign cannot be resumed."""
+        """Checks whether the user's build has changed while the jobs ran, and if so records that in the log.
+
+        Such a campaign cannot be valid, and cannot be resumed.
+        """
         now = self._hash_users_build()
         if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
             doubt = f"{join_items(changed, 3)} changed while it ran, so start a new one"

@@ -17,18 +17,21 @@ from sunder.machine.disk.sabotage import SABOTAGES
 BLIND = "the test is blind to syncs that return early"
 
 Answer = Literal["caught", "missed", "blind", "no effect", "unclear"]
-"""What a sabotaged job has shown, the most telling first. `blind` means that no job with its disks could catch it."""
+"""The result of a sabotaged job, from the most informative to the least.
+
+`blind` means that no job with the same disk setup could catch the sabotage.
+"""
 
 
 class Attempt(NamedTuple):
     job: Sabotaged
     answer: Answer
     reason: str
-    """The likely reason why it is no catch, or else the failure."""
+    """The failure's message if the job caught the sabotage, or else the likely reason why it did not."""
 
 
 class Score(NamedTuple):
-    """The jobs with one sabotage. The most telling one comes first, and speaks for all."""
+    """The jobs with one sabotage. The job with the most informative answer comes first, and gives the answer for all."""
 
     sabotage: str
     attempts: Sequence[Attempt]
@@ -46,7 +49,7 @@ class Score(NamedTuple):
 
     @property
     def words(self) -> tuple[str, str]:
-        """Its name in a sentence: the part that it shares with others, and the rest."""
+        """The words for the sabotage in a sentence: a subject that it may share with other sabotages, and its own detail."""
         known = SABOTAGES.get(self.sabotage)
         return (known.subject, known.detail) if known else ("the planted bug", self.sabotage)
 
@@ -80,7 +83,10 @@ def loses_power(job: Outcome) -> bool:
 def list_catches(
     started: Started, records: Iterable[AnyRecord], jobs: Sequence[Outcome], known: Collection[str]
 ) -> list[Catches]:
-    """`jobs` are the ordinary ones of the campaign. `known` are the symptoms that appear without any sabotage."""
+    """Returns the result of the self-test for each system.
+
+    `jobs` are the campaign's ordinary jobs. `known` are the symptoms that also appear without any sabotage.
+    """
     plan = started.self_test or SelfTestPlan()
     sabotaged = (each for each in records if type(each) is Sabotaged and each.campaign == started.campaign)
     found = [Catches(system, f"none, because {why}.") for system, why in plan.skipped.items()]
@@ -101,7 +107,11 @@ def list_catches(
 
 
 def _judge(job: Sabotaged, known: Collection[str]) -> Attempt:
-    """The same job has passed without the sabotage. A catch also needs a failure that follows its effect, and is new."""
+    """Decides whether a sabotaged job has caught its sabotage.
+
+    The same job has already passed without the sabotage. It counts as a catch only if it now has a failure that came
+    after the sabotage took effect, and whose symptom is not `known`.
+    """
     effect, message = job.effect, job.message.partition(". ")[0].rstrip(".")
     if any(each not in known for each in job.symptoms):
         return Attempt(job, "caught", message)
@@ -153,7 +163,10 @@ def _sum_up(system: str, scores: Sequence[Score]) -> Catches:
 
 
 def _name_scores(scores: Sequence[Score], *, counts: bool = True) -> Iterator[str]:
-    """Leaves out the words that a name shares with the one before it."""
+    """Yields the name of each sabotage, with its catch rate if `counts`.
+
+    Leaves out the subject if the previous name has the same one.
+    """
     before = ""
     for each in scores:
         (subject, detail), jobs = each.words, each.count_jobs("caught", "missed")
@@ -179,7 +192,10 @@ def _explain_absence(system: str, jobs: Sequence[Outcome], share: float, *, need
 
 
 def _explain_blindness(jobs: Sequence[Outcome]) -> str:
-    """Returns what the ordinary jobs in lockstep say against any catch, or ""."""
+    """Returns why no sabotage could be caught, judging by the ordinary jobs in lockstep.
+
+    Returns "" if they show no such reason.
+    """
     jobs = [each for each in jobs if find_world(each.settings.world).sees_calls]
     judged = [each for each in jobs if each.verdict in (Valid.VALID, Valid.UNKNOWN)]
     if judged and not any(loses_power(each) or POWER in each.coverage.get(FAULT, {}) for each in jobs):

@@ -1,4 +1,7 @@
-"""Lends the threads of a Dask cluster to the executor. A task's run folder travels with it, and comes back."""
+"""Lets the executor run its tasks on the threads of a Dask cluster.
+
+A task's run folder is copied to the Dask worker, and the files that the task writes are copied back.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ NO_WORKER_SECONDS = 300.0
 """How long a campaign waits for a usable worker. Machines need some minutes to boot."""
 
 STOP_SECONDS = 90.0
-"""How long a stopped task may take to come back."""
+"""How long to wait for the answer of a task after stopping it."""
 
 LOST = NoAnswer("lost", "its Dask worker was lost")
 
@@ -65,7 +68,7 @@ class Cluster:
     client: Any
     address: str
     threads: dict[str, list[RemoteWorker]] = field(default_factory=dict[str, "list[RemoteWorker]"])
-    """Those of each Dask worker, by its address. One that was refused has none."""
+    """The threads of each Dask worker, by its address. The list is empty for a worker that was refused."""
     _listed: float = 0.0
     _seen: float = field(default_factory=time.monotonic)
 

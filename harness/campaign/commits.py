@@ -1,8 +1,9 @@
 """Repeats a failure on other commits: to compare a pull request with its base, and to find the commit that caused it.
 
-A commit can change the timing of a run, and so hide a failure or bring it to light without causing it. So each commit
-repeats the run with many seeds, and is guilty only if the latest code fails clearly less often without it. The search
-itself takes a commit for good after a few passes. That is sometimes wrong, but the proof does not rely on it.
+A commit can change the timing of a run, and so hide or reveal a failure without causing it. So the run is repeated with
+many seeds on each commit. A commit is called guilty only if the latest code fails clearly less often when that commit
+is reverted. The bisection itself assumes that a commit is good after a few passing attempts. That is sometimes wrong,
+but the final proof does not rely on it.
 """
 
 from __future__ import annotations
@@ -35,13 +36,13 @@ from sunder.harness.reproduce.series import Series, align, is_rarer, make_key
 from sunder.history import plural
 
 PASSES_MIN = 2
-"""The smallest number of attempts after which the search takes a commit for good."""
+"""The smallest number of passing attempts after which the bisection assumes that a commit is good."""
 
 ATTEMPTS_MIN = 15
-"""It takes about this many attempts to name a commit."""
+"""It takes about this many attempts to find the commit that caused a failure."""
 
 BASE_JOBS_MAX = 100
-"""The base of a pull request gets at most this many jobs to show why one of the branch was unknown."""
+"""At most this many jobs run on the base of a pull request, to see whether they are unknown for the same reason as a job of the branch."""
 
 BASE_RUNS_MAX = 5
 """The base repeats at most this many runs of an entry. A new bug may have the symptom of an old one."""
@@ -50,8 +51,8 @@ BASE_RUNS_MAX = 5
 def choose_run_for_base(entry: Entry) -> Run | None:
     """Returns the next run of a pull request that the base should repeat with its own seed.
 
-    That settles most old bugs in one attempt. If the base passes, the change has a new bug or another timing, and only
-    the rates can tell.
+    Most old bugs fail again in this one attempt. If the base passes, the pull request has either added a bug or changed
+    the timing. Only a comparison of the failure rates can tell which.
     """
     if not _takes_more_runs(entry):
         return None
@@ -75,7 +76,7 @@ def on_commit(
 ) -> Series:
     """Returns the series on a commit, without the commits in `without`. It continues saved attempts on the same code.
 
-    `own` has the settings that only the user may choose.
+    `own` has the settings that only the user may choose, such as paths and hosts.
     """
     name = " without ".join((f"commit {commit[:8]}", *(each[:8] for each in without)))
     there = {key: checkout.locate(text) for key, text in own.items()}
@@ -111,13 +112,13 @@ class Tracer:
     base: str = ""
     """The base of a pull request."""
     base_symptoms: Collection[str] = ()
-    """What the base has shown when it repeated other runs."""
+    """The symptoms that appeared when other runs were repeated on the base."""
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
     _uses_new_runs: bool = False
     _has_pins: bool = False
 
     def try_base(self, job: str, entries: Sequence[Entry]) -> list[Trace]:
-        """Repeats a run with its own seed on the base, where it is exact.
+        """Repeats a run on the base with the run's own seed. The run must be from a deterministic world.
 
         Returns a trace for each of the `entries` of this run, or none if the time was too short.
         """
@@ -147,7 +148,11 @@ class Tracer:
         ]
 
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
-        """`job` names the run for the log. `suspects` have caused other failures, and one bug often causes several."""
+        """Compares the failure with the base, if there is one, and looks for the commit that caused it.
+
+        `job` names the run in the log. `suspects` are commits that have caused other failures. They are tried first,
+        because one bug often causes several failures.
+        """
         if self.base:  # however short the time is, the base is tried
             self._open(self.base).measure_at(CHECKPOINTS[0])
         (latest := self._open(self.latest)).measure_at(CHECKPOINTS[0])
@@ -182,18 +187,25 @@ class Tracer:
         series = self._open(commit, *without)
         if self._uses_new_runs:
             return series.select_new_runs()
-        # With pins, the search would end at the last commit that has changed the timing.
+        # Pinned random choices fit only one timing. With them, the search would blame the last commit that changed the
+        # timing.
         return series.select_branches(0) if self._has_pins else series
 
     def _is_rarer(self, one: tuple[str, ...], other: str) -> bool | None:
-        """`one` has the arguments of `_on`."""
+        """Whether the failure is clearly rarer on `one` than on the commit `other`, or None if that is undecided.
+
+        `one` is a commit, followed by any commits to revert in it.
+        """
         pair = align(self._open(*one), self._open(other))
         if self._uses_new_runs and pair[1].is_rare():
             pair = self._on(*one), self._on(other)
         return is_rarer(*pair)
 
     def _compare_with_base(self) -> OnBase | None:
-        """Only a failure on the base excuses one of the branch. It does not if the branch fails clearly more often."""
+        """Returns whether the base has the failure too, or None if that is undecided.
+
+        A failure of the branch is excused only if the base fails too, and the branch does not fail clearly more often.
+        """
         if (is_new := self._is_rarer((self.base,), self.latest)) is not None:
             return "lacks it" if is_new else "has it"
         (before := self._open(self.base)).extend([ORIGINAL])  # the failure may be too rare for new seeds
@@ -206,7 +218,10 @@ class Tracer:
         return "lacks it" if before.find("passed") else None
 
     def _is_guilty(self, commit: str) -> bool:
-        """If later changes keep a commit from being taken out, compares it with its parent."""
+        """Whether the failure is clearly rarer when this commit is reverted in the latest code.
+
+        If the revert conflicts with later changes, compares the commit with its parent instead.
+        """
         if self.checkout.hash_code(self.latest, [commit]):
             return bool(self._is_rarer((self.latest, commit), self.latest))
         parent, whole = self.checkout.git("rev-parse", f"{commit}~1", commit).split()
@@ -217,7 +232,7 @@ class Tracer:
         if (now := self._on(self.latest).measure()) is None:
             return None, ""  # an uncommitted change has caused the failure, or it is too rare
         between, git = "", self.checkout.git
-        # A few attempts can mislead a search. So one that proves nothing is followed by a more careful one.
+        # With few attempts per commit, the bisection can go wrong. If it proves nothing, repeat it with more attempts.
         for times in (max(PASSES_MIN, attempts_needed(now.likely)), min(2 * now.times, CHECKPOINTS[-1])):
             if (good := self.base or self._find_good_commit(times)) is None:
                 break

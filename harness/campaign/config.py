@@ -68,7 +68,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     webhook: str | None = None
     notes_file: Path | None = None
     notes: dict[str, Note] = {}
-    """What people decided, by the id of the entry."""
+    """The user's decisions about failures, such as muting one, by the id of the entry."""
     repository: Repository | None = None
     """The repository with the database's code, if sunder can build its commits."""
     base: str = ""
@@ -110,7 +110,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return {self._label(each): each for each in self.configurations}
 
     def _label(self, s: Settings) -> str:
-        """In a search, it leaves out the length of a job, because `--resume` with another budget may change that."""
+        """Returns the label of a configuration.
+
+        In a campaign that only the budget ends, the label leaves out the length of a job, because `--resume` with
+        another budget may change that length.
+        """
         return f"system={s.system} world={s.world} workload={s.workload}" if self.shares else label(s)
 
     @property
@@ -228,8 +232,11 @@ class File(_Part, kw_only=True):
     """The time limit for shrinking one failure."""
     workers: Annotated[int, Meta(ge=1)] | None = None
     again: Annotated[float, Meta(ge=0, le=1)] = 0.02
-    """The share of passing jobs that run twice, to check that both runs are equal. Failing jobs run twice too. For a real
-    database, that ends when one of them has repeated."""
+    """The share of passing jobs that run twice, to check that both runs are equal.
+
+    Failing jobs run twice too. For a real database, failing jobs stop running twice once one second run has matched its
+    first.
+    """
     self_test: Annotated[float, Meta(ge=0, le=1)] | None = None
     """The largest share of the time of all jobs that sabotaged ones get (self_test.py)."""
     retries: Annotated[int, Meta(ge=0, le=100)] = 1

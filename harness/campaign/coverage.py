@@ -1,4 +1,7 @@
-"""Says what a job could have reached, and how often it did. A campaign adds these counts up."""
+"""Lists the coverage goals that a job could have reached, and counts how often it reached each.
+
+A campaign adds up these counts.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -43,7 +46,10 @@ REQUIRED = (FAULT, MAINTENANCE)
 
 
 def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
-    """Returns the goals of a job with the settings `asked`, and how often its run with the settings `drawn` reached each."""
+    """Returns the coverage goals of a job, and how often its run reached each.
+
+    `asked` are the settings as configured. `drawn` are the same settings after the seed has made its choices.
+    """
     evidence = [verdict.evidence for verdict in result.checks if verdict.checker in ("properties", "logs")]
     faults = (each.evidence.get("families", {}) for each in result.checks if each.checker == "faults")
     families: dict[str, Any] = next(faults, dict[str, Any]())
@@ -67,13 +73,16 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
     if MAINTENANCE in (list_families(asked) if ALL in asked.nemesis else drawn.nemesis):
         attempts, targets = group_attempts(result.history), list_targets(make_test(drawn))
         found[MAINTENANCE] = {name: sum(a.has_worked for a in attempts.get(name, ())) for name in targets}
-    if result.verdict is Valid.UNKNOWN:  # it proves nothing
+    if result.verdict is Valid.UNKNOWN:  # an unknown run proves nothing, so its faults do not count
         found |= {kind: dict.fromkeys(found.get(kind, ()), 0) for kind in REQUIRED}
     return {kind: dict(counts) for kind, counts in found.items() if counts}
 
 
 def _count_rare_settings(drawn: Settings, history: History) -> Iterator[tuple[str, int]]:
-    """Few jobs have these settings, and each can be in vain."""
+    """Yields each rare setting that the job has, and how often it had an effect.
+
+    Few jobs have these settings, and even then a setting may have no effect.
+    """
     if drawn.crashed_start:
         yield "a crash in the first start", sum(op.type == "ok" for op in history.first_crashes)
     if drawn.large_values:
@@ -125,7 +134,11 @@ def name_choice(name: str, value: object) -> str:
 
 
 def list_gaps(result: Result) -> tuple[str, ...]:
-    """Returns the open obligations of an invalid job, or of an unknown one whose seed has merely not tested them."""
+    """Returns the obligations that a job leaves for other jobs to prove.
+
+    These are the open obligations of an invalid job. An unknown job has such gaps only if each of its open obligations
+    is open merely because this seed did not test it.
+    """
     unmet = [each for v in result.checks if not v.anomalies for each in v.proofs if not each.is_met]
     untested = {each.obligation for each in unmet} - {
         each.obligation for each in unmet if not each.is_untested
@@ -136,9 +149,10 @@ def list_gaps(result: Result) -> tuple[str, ...]:
 
 
 def excuse_idle_families(asked: Settings, result: Result) -> Result:
-    """Returns the result of a run as that of a job. Its seed may choose a family in vain, if another one has an effect.
+    """Returns the result of a run, judged as one job of a campaign.
 
-    The family stays among the job's gaps, so another job must prove it.
+    A single run is unknown if one of its fault families had no effect. A job is excused if the seed chose that family,
+    and another family did have an effect. The idle family stays among the job's gaps, so another job must prove it.
     """
     if result.verdict is not Valid.UNKNOWN:
         return result

@@ -1,7 +1,8 @@
 """Sums up what the jobs of a campaign have measured, and says what is clearly worse than in earlier campaigns.
 
-Only like jobs are compared: those of one configuration. The rounds of a job share its seed's choices, so each job counts
-once, with its mean. A time is clearly worse if chance does not explain the rise, and if the rise is large enough to matter.
+Only jobs of the same configuration are compared. The rounds of a job share the choices of its seed, so each job counts
+once, with its mean. A time is clearly worse if chance does not explain the rise, and if the rise is large enough to
+matter.
 """
 
 from __future__ import annotations
@@ -22,13 +23,19 @@ EARLIER_MAX = 7
 """A campaign is compared with at most this many earlier ones."""
 
 RISK = 0.01
-"""How often chance may make the convergence of an unchanged system look slower. All its outages share the same risk."""
+"""The accepted probability of falsely reporting slower convergence for an unchanged system.
+
+The same probability is divided among all its types of outage.
+"""
 
 FACTOR_MIN, SECONDS_MIN = 1.5, 0.1
 """A smaller rise of the mean does not matter. Times far below SECONDS_MIN all count as alike."""
 
 VARIANCE_MIN = 0.01
-"""The logarithms of the times vary at least this much (a tenth of each time), even if a few jobs agree by chance."""
+"""The smallest variance that is assumed for the logarithms of the times, even if a few jobs agree by chance.
+
+It corresponds to a deviation of about a tenth of each time.
+"""
 
 
 def sum_up(jobs: Iterable[Outcome]) -> dict[str, Figures]:
@@ -42,7 +49,7 @@ def sum_up(jobs: Iterable[Outcome]) -> dict[str, Figures]:
 def _sum_up_system(jobs: Sequence[Outcome]) -> Figures:
     tally = Counter[str]()
     times = defaultdict[str, defaultdict[str, list[float]]](lambda: defaultdict(list))
-    # A round without agreement counts as the slowest, or as long as any replicas were watched.
+    # A round in which the replicas never agreed counts with the longest time that any job measured or waited.
     slowest = max((job.convergence[1] for job in jobs if job.convergence), default=0)
     rounds = list[float]()
     for job in jobs:
@@ -90,7 +97,8 @@ def list_slower(now: Mapping[str, Figures], earlier: Sequence[Reported]) -> Iter
             before = _find_baseline(earlier, system, measure, name)
             pairs = [(before[label], each) for label, each in spreads.items() if label in before]
             risk = RISK if measure == CONVERGENCE else RISK / outages
-            # The longest outage of a job jumps between values. So a few jobs prove nothing, however far apart they are.
+            # The longest outage of a job varies in large steps. So a few jobs prove nothing, however much slower they
+            # are.
             has_jobs = measure == CONVERGENCE or _chance_of_order(pairs) <= risk
             if has_jobs and (means := _compare(pairs, risk)):
                 subject = f"{measure} in {system}" if len(now) > 1 else measure
@@ -98,7 +106,11 @@ def list_slower(now: Mapping[str, Figures], earlier: Sequence[Reported]) -> Iter
 
 
 def _find_baseline(earlier: Sequence[Reported], system: str, measure: str, name: str) -> dict[str, Spread]:
-    """Pools the last campaigns, but not those that were slower themselves. If all of them were, that is now usual."""
+    """Returns the pooled times of the recent campaigns, by configuration.
+
+    Leaves out campaigns that were themselves reported as slower. If all of them were, uses them all, because the slower
+    time is now the normal one.
+    """
     measured = [each for each in earlier if measure in each.figures.get(system, Figures()).spreads]
     recent = measured[-EARLIER_MAX:]
     usual = [each for each in recent if all(worse.name != name for worse in each.worse)]

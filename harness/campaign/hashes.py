@@ -1,6 +1,6 @@
 """Identifies a build by the hashes of what runs: the test's code, and the files or images of the nodes.
 
-So a change of the docs is no new build, and a binary that git does not know is one.
+So a change to the docs does not count as a new build, but a changed binary does, even if git does not track it.
 """
 
 import os
@@ -45,7 +45,7 @@ def hash_build(configurations: Iterable[Settings]) -> dict[str, str]:
 
 
 def hash_inputs(names: Iterable[str]) -> dict[str, str]:
-    """Returns the hashes of the files among the inputs of a run. Lockstep names them, also if no setting does."""
+    """Returns the hashes of the files that a run has read. Lockstep reports these files, even if no setting names them."""
     own = os.path.join(gettempdir(), "sunder-")
     files = (name for name in names if os.path.isfile(name) and not name.startswith(own))
     return {name: _hash_path(Path(name)) for name in files}
@@ -58,7 +58,10 @@ def list_changes(then: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
 
 
 def is_same_build(then: Sequence[Hashes], now: Sequence[Hashes]) -> bool:
-    """Whether two campaigns have tested one build. Each begins with the result of `hash_build`, and then adds its inputs."""
+    """Whether two campaigns have tested the same build.
+
+    The first record of each is the result of `hash_build`. The later records add the files that its runs have read.
+    """
     if not (then and now and then[0].hashes and then[0].hashes == now[0].hashes):
         return False
     return SEVERAL not in merge(then).values() and merge(then).items() <= merge(now).items()

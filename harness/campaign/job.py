@@ -67,7 +67,7 @@ class Job(Task, frozen=True, kw_only=True):
     """The settings before these choices, if there were any."""
     traits: tuple[str, ...] = ()
     avoided: tuple[str, ...] = ()
-    """The traits that it lacks on purpose."""
+    """The traits that it lacks on purpose, in order to avoid known failures (workarounds.py)."""
     runs_twice_if: tuple[Valid, ...] = ()
     """With these verdicts, a second run checks that the seed gives the same history."""
     reached: frozenset[str] | None = None
@@ -109,7 +109,11 @@ class Job(Task, frozen=True, kw_only=True):
         return replace(self._describe(result), error=error)
 
     def judge(self, answer: Outcome | NoAnswer) -> Outcome:
-        """Returns the outcome. A job without an answer is invalid if the history in its folder has a proof."""
+        """Returns the outcome of the job.
+
+        If the worker gave no answer, judges the history in the job's folder, so that the job is still invalid if that
+        history proves a failure.
+        """
         if isinstance(answer, Outcome):
             return answer
         outcome = self._judge_folder(answer, (f"worker-{answer.cause}", ""))
@@ -165,7 +169,11 @@ class Job(Task, frozen=True, kw_only=True):
         )
 
     def _make_error(self, name: ErrorName, message: str, error: str, *, is_lost: bool = False) -> Outcome:
-        """A retry could hide that a second run differs. In simulated time, only a lost worker is a matter of chance."""
+        """Returns the outcome of a job that ended in a harness error, and decides whether it may be retried.
+
+        If two runs of one seed differed, it is not retried, because a retry could hide that. In a deterministic world,
+        it is retried only if it `is_lost`, because any other error would happen again.
+        """
         failure = Failure(self.settings.system, HARNESS, *name)
         is_transient = is_lost or not (name == RUNS_DIFFER or find_world(self.settings.world).deterministic)
         outcome = self._make_outcome(Valid.HARNESS_ERROR, message, failures=((failure, message),))
@@ -206,7 +214,11 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
 
 
 def _describe_convergence(agreed: Agreement) -> dict[str, Any]:
-    """Slow heals are cut short more often than quick ones. So such a heal counts too, with the time until the next fault."""
+    """Returns the convergence fields of an `Outcome`.
+
+    If the next fault came before the replicas agreed, the heal counts with the time until that fault. Leaving it out
+    would bias the result, because slow heals are interrupted more often than quick ones.
+    """
     longest = agreed.slower_cut_short.lower if agreed.slower_cut_short else agreed.seconds
     return {
         "convergence": (False, agreed.watched_seconds) if longest is None else (True, longest),
@@ -260,7 +272,10 @@ def _find_conditions(settings: Settings, result: Result) -> Conditions:
 
 
 def _list_reasons(system: str, result: Result) -> dict[Failure, str]:
-    """Returns the kinds of the open obligations, that of the headline first. Each class of unexplained errors is one."""
+    """Returns why a job is unknown: one reason for each kind of open obligation, that of the headline first.
+
+    Each class of unexplained errors is a reason of its own.
+    """
     if result.never_formed:  # all else follows from that
         return {Failure(system, UNKNOWN, "never-formed"): sort_open(result.obligations)[0].text}
     booked = (

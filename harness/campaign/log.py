@@ -50,7 +50,10 @@ class NotWritten(MachineProblem):
 
 
 class Log:
-    """An open log. `records` has all of the last campaign, and what matters of earlier ones."""
+    """An open log.
+
+    `records` has all records of the last campaign, and those of earlier campaigns that are not routine (see SCHEMA).
+    """
 
     def __init__(self, connection: sqlite3.Connection, folder: Path) -> None:
         self._connection, self.folder = connection, folder
@@ -104,7 +107,10 @@ class Log:
             return [msgspec.msgpack.decode(job, type=Job) for run, job in rows if run not in self._unwritten]
 
     def _drop_known(self, outcome: Outcome) -> Outcome:
-        """Leaves out what this command has already appended for a valid job, so that most outcomes are small."""
+        """Returns the outcome without the log lines, proofs and zero counts that this command has already logged for a valid job.
+
+        That keeps most outcomes small.
+        """
         scope, is_valid = (outcome.campaign, outcome.settings.system), outcome.verdict is Valid.VALID
 
         def select_new(kind: object, names: Iterable[str]) -> list[str]:

@@ -30,13 +30,13 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     closed: datetime | None = None
     """Its runs from before this time are no longer listed."""
     symptoms: tuple[str, ...] = ()
-    """All that its runs showed, apart from failures with entries of their own."""
+    """The symptoms that its runs showed, apart from failures that have entries of their own."""
     clues: tuple[str, ...] = ()
     """The log lines and functions of its runs that no green run had."""
     options: tuple[dict[str, str], ...] | None = None
     """The options of the database in its runs. None means any."""
     conditions: Conditions = Conditions()
-    """What all its runs had."""
+    """The faults and settings that all its runs had in common, or else those that shrinking found it needs."""
     rate: Rate = Rate()
     """How many jobs showed it. The decision does not cover a failure that is clearly more frequent."""
     seen_until: datetime | None = None
@@ -50,7 +50,11 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
         return self.muted or (self.known_until is not None and day <= self.known_until)
 
     def covers(self, had: Conditions) -> bool:
-        """Whether a run has options that the author saw, one of the faults, and no setting that should prevent the failure."""
+        """Whether the note applies to a run with these conditions.
+
+        The run must have options that the author saw, and a fault with one of the same harms, if the note has faults.
+        It must have no setting that should prevent the failure.
+        """
         then = self.conditions
         has_fault = not then.faults or bool(had.faults and had.all_harms & then.harms)
         return (

@@ -24,7 +24,8 @@ BLOCK_BYTES = 512
 def close_entry(run: Path, failure: Failure, gone: Iterable[Failure]) -> tuple[str, list[str]] | None:
     """Closes the entry that has this failure of a job or of a small run. Returns None if no campaign has it.
 
-    `gone` are all failures of the run that are proved fixed. Returns the id, and those of the new entries for the others.
+    `gone` are all failures of the run that are proved fixed. Returns the id of the closed entry, and the ids of the new
+    entries that now list the remaining failures of its runs.
     """
     for folder, job in _find_campaigns(run):
         with log.open_log(folder) as opened:
@@ -89,8 +90,9 @@ def _list_entries(opened: log.Log) -> list[Entry]:
 def find_deletable(root: Path, keep: int) -> Iterator[Path]:
     """Yields the folders of runs that passed, except for the `keep` newest of each configuration.
 
-    A run with a planted bug counts as passed even if it is invalid, because it was meant to find the bug. So does a run of
-    a campaign if it was stopped without a failure, or if all its entries are closed. A sabotaged run never proves a bug.
+    A run with a planted bug counts as passed even if it is invalid, because it was meant to find the bug. A run of a
+    campaign also counts as passed if it was stopped without a failure, or if all its entries are closed. A sabotaged
+    run always counts as passed, because it never proves a real bug.
     """
     seen, (runs, campaigns) = Counter[str](), _walk(root)
     closed = {run for campaign in campaigns for run in _list_closed_runs(campaign)}

@@ -30,16 +30,19 @@ SEEDS_APART = 1_000_000
 """The distance between the first seeds of two configurations, if only the budget ends their jobs."""
 
 SEEDS_MAX, RECENT_JOBS = 20, 200
-"""A job takes the best of this many seeds to avoid known failures. The suspects come from this many jobs."""
+"""A job tries at most SEEDS_MAX seeds to find one that avoids known failures.
+
+The traits to avoid are computed from the last RECENT_JOBS jobs.
+"""
 
 ERRORS_MAX = 3
-"""After the same error so many times in a row, a configuration ends.
+"""A configuration gets no more jobs after the same error has occurred this many times in a row.
 
-If they come from several that differ only in their workloads and faults, all of that kind end.
+If these errors come from several configurations with the same system, world and options, all such configurations end.
 """
 
 FAILPOINTS_MAX = 12
-"""A job prefers this many of the failpoints that all campaigns have hit least."""
+"""A job prefers this many failpoints, chosen among those that have been hit least often in all campaigns."""
 
 
 class Planner:
@@ -48,9 +51,9 @@ class Planner:
     def __init__(
         self, plan: Plan, first_seed: int, outcomes: Iterable[Outcome], failpoints: Counter[str]
     ) -> None:
-        """`outcomes` are those of earlier commands. Their errors and unfinished jobs run again.
+        """`outcomes` come from earlier commands of this campaign. Jobs that ended in an error or did not finish run again.
 
-        `failpoints` says how often earlier campaigns have hit each.
+        `failpoints` says how often earlier campaigns have hit each failpoint.
         """
         self.plan, self.configurations = plan, plan.labelled
         self._failpoints = failpoints
@@ -60,7 +63,10 @@ class Planner:
         self._symptoms = defaultdict[str, set[str]](set)
         self._reached = defaultdict[str, set[str]](set)
         self._repeating = set[tuple[str, str]]()
-        """The systems and worlds with real programs that have repeated a run. A second run of each failure costs too much."""
+        """The pairs of system and world, apart from the simulator, in which a second run has matched the first.
+
+        Their failures no longer run twice, because that costs too much.
+        """
         self._begun, self._ended = Counter[str](), Counter[str]()
         self._errors = defaultdict[object, deque[tuple[object, str]]](lambda: deque(maxlen=ERRORS_MAX))
         self._seconds = defaultdict[str, float](float)
@@ -98,7 +104,7 @@ class Planner:
         return bool(self.left or self._seeds)
 
     def choose(self, full: Collection[str]) -> Job | None:
-        """Takes the next job whose world is not `full`."""
+        """Takes the next job, or returns None. `full` names the worlds that have no room for another job now."""
         if job := next((each for each in self._again if each.settings.world not in full), None):
             self._again.remove(job)
             return job
@@ -156,7 +162,7 @@ class Planner:
             self._listed[world] = deque(each for each in jobs if each[1] not in labels)
 
     def _choose_configuration(self, full: Collection[str]) -> str | None:
-        """Returns the configuration that is furthest behind its share of the time. The largest share begins."""
+        """Returns the configuration that is furthest behind its share of the time. In a tie, the largest share wins."""
         usual = (1 + sum(self._seconds.values())) / (1 + self._ended.total())
 
         def weigh(label: str) -> tuple[float, float]:
@@ -168,18 +174,22 @@ class Planner:
         worlds = {
             each: find_world(self.configurations[each].world) for each in sorted(self._seeds, key=weigh)
         }
-        # The first one may have to wait for memory. A slow job that began meanwhile would block its worker for too long.
+        # The first configuration may have to wait for memory. Meanwhile, start no job of a slower world, because it
+        # would block the worker for too long.
         limit = next((each.attempt_seconds for each in worlds.values()), 0)
         return next(
             (each for each, w in worlds.items() if w.name not in full and w.attempt_seconds <= limit), None
         )
 
     def _draw(self, label: str, seeds: Iterable[int], suspects: Sequence[str]) -> Job:
-        """Returns the job of the first seed that avoids the suspects, or else of the seed that avoids the likeliest."""
+        """Returns the job of the first seed that avoids all suspects (workarounds.py).
+
+        If no seed does, returns the job that avoids the likeliest suspects.
+        """
         asked, jobs = self.configurations[label], list[Job]()
         for seed in seeds:
             drawn = seeded = replace(asked, seed=seed)
-            with suppress(UsageError, MachineProblem):  # the job meets it again, and ends with this error
+            with suppress(UsageError, MachineProblem):  # the job will raise the same error, and report it
                 drawn = draw_settings(seeded, self._count_uses(asked, suspects))
                 if (families := workarounds.drop_families(drawn, suspects)) != drawn.nemesis:
                     drawn = draw_settings(replace(seeded, nemesis=families))
@@ -208,7 +218,11 @@ class Planner:
         )
 
     def _count_uses(self, s: Settings, suspects: Collection[str]) -> Counter[str]:
-        """Suspects come last. The simulator has enough jobs to leave the families to the seed."""
+        """Returns how often each fault family has been used, so that the seed can prefer the least used ones.
+
+        Suspects count as the most used. Returns no counts for the simulator, which runs so many jobs that the seeds
+        alone cover all families.
+        """
         if not s.vary or find_world(s.world).simulated:
             return Counter()
         return self._uses + Counter(dict.fromkeys(suspects, 1 + self._uses.total()))
@@ -221,9 +235,13 @@ class Planner:
         return replace(s, failpoints=tuple(map(Phrase, order[:FAILPOINTS_MAX])) or None)
 
     def _end_at_first_proof(self, s: Settings) -> Settings:
-        """Known symptoms could hide other bugs. So they end a job only while they take far too much of the time.
+        """Returns the settings with `fail_fast`, if the job should end at its first proved failure.
 
-        In the simulator, the rest of a job costs little. Containers would stay behind, and a long run needs windows.
+        Ending at a known symptom could hide other bugs. So a job goes on after known symptoms, unless they take far too
+        much of the campaign's time.
+
+        Some jobs never end early. In the simulator, the rest of a job costs little. In real time, `fail_fast` would
+        leave the containers running. A long run must be judged in windows.
         """
         world = find_world(s.world)
         if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):

@@ -1,4 +1,7 @@
-"""The two campaigns of `sunder.yaml`: `nightly` and `pull_request`. Each has the keys of a campaign file, and needs none."""
+"""The two campaigns of `sunder.yaml`: `nightly` and `pull_request`.
+
+Each accepts the keys of a campaign file, and all of these keys are optional.
+"""
 
 import os
 import re
@@ -64,8 +67,8 @@ def make_plan(
 ) -> config.Plan:
     """Returns the plan of a loaded project. The other arguments are those of `unaimed.make_plan`.
 
-    If the file lists no jobs, the campaign searches. A pull request has no time to prove every family of faults, so it keeps to the
-    default ones, and to the default world.
+    If the file lists no jobs, the campaign searches. A pull request has no time to prove every family of faults, so it
+    uses only the default families and the default world.
     """
     content = _read_content(project, section)
     if _is_unaimed(content):

@@ -28,7 +28,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
 
 
 State = Literal["running", "killed", "interrupted", "failed", "ended"]
-"""A command that is killed stays `running` until the next one finds it so. It has `failed` if the machine has."""
+"""The state of a command.
+
+If it is killed, it stays `running` until the next command marks it `killed`. `failed` means that a problem of the
+machine has ended it.
+"""
 
 
 class SelfTestPlan(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,7 +40,7 @@ class SelfTestPlan(msgspec.Struct, frozen=True, kw_only=True):
 
     share: float = 0
     sabotages: dict[str, tuple[str, ...]] = {}
-    """The names of sabotages or of planted bugs, the grossest first."""
+    """For each system, the names of its sabotages or planted bugs. The one that is easiest to notice comes first."""
     excluded: dict[str, str] = {}
     """The systems that exclude power losses, each with its own reason."""
     skipped: dict[str, str] = {}
@@ -100,7 +104,7 @@ class Outcome(Record, frozen=True, kw_only=True):
     conditions: Conditions = Conditions()
     """The faults and settings that an invalid job had."""
     traits: tuple[str, ...] = ()
-    """What a later job could do without (workarounds.py)."""
+    """The faults and settings of this job that a later job could avoid (workarounds.py)."""
     blamed: dict[str, tuple[str, ...]] = {}
     """The families of the faults that a witness names, by the symptom that it proves."""
     coverage: Coverage = {}
@@ -111,7 +115,7 @@ class Outcome(Record, frozen=True, kw_only=True):
     unreached: str = ""
     """Says why its power losses could not reach the data of the database, if that is so."""
     damaged_value: str = ""
-    """Says how a large value came back in the trial before the job, if it was damaged."""
+    """Describes the damage, if a large value came back damaged in the size test before the load."""
     lines: dict[str, str] = {}
     """An example for each template of its log lines. A valid job also lists the errors of its clients."""
     functions: dict[str, bool] | None = None
@@ -126,7 +130,7 @@ class Outcome(Record, frozen=True, kw_only=True):
     """The convergence time after each heal in seconds. None if the replicas never agreed. If the next fault came first, the
     time until then."""
     came_last: str = ""
-    """Which node and key came last after its slowest heal, in words."""
+    """The node and the key that were the last to converge after its slowest heal, in words."""
     tally: dict[str, int] = {}
     """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
 
@@ -160,11 +164,11 @@ class Effect(msgspec.Struct, frozen=True, kw_only=True):
 
     power_losses: int = 0
     has_syncs: bool = False
-    """Whether a sync had returned early before one of them."""
+    """Whether a sync had returned early before at least one of the power losses."""
     undone: int = 0
-    """How many of them have destroyed something whose sync had returned."""
+    """How many power losses destroyed data whose sync had already returned."""
     nodes_max: int = 0
-    """The most nodes on which one of them has done so."""
+    """The largest number of nodes on which a single power loss destroyed such data."""
     unreached: str = ""
     """As in `Outcome`."""
 
@@ -193,7 +197,7 @@ class Sabotaged(Record, frozen=True, kw_only=True):
 
 
 class SmallRun(Record, frozen=True, kw_only=True):
-    """What shrinking has made of one failure of a job."""
+    """The result of shrinking one failure of a job."""
 
     job: str
     """The run of the job."""
@@ -205,11 +209,11 @@ class SmallRun(Record, frozen=True, kw_only=True):
     events: str = ""
     """Its operations and faults in words, such as `3 puts, 1 partition`."""
     needs: Conditions | None = None
-    """None if the time was too short to find out."""
+    """The faults and settings that the failure needs. None if the time was too short to find out."""
     passes: dict[str, bool] = {}
     """Whether it passes each checker that has judged it."""
     is_cut: bool = False
-    """Whether more time could have found more."""
+    """Whether shrinking ran out of time, so that another turn could find out more."""
     clue: str = ""
     stack: list[str] = []
     """The sentence about its decisive event, and the first lines of the stack there. Both may be unknown."""
@@ -230,14 +234,14 @@ OnBase = Literal["lacks it", "has it", "may have it"]
 
 
 class Trace(Record, frozen=True, kw_only=True):
-    """What other commits say about one failure of a job."""
+    """The result of repeating one failure of a job on other commits."""
 
     job: str
     failure: Failure
     on_base: OnBase | None = None
     """The answer for the base of a pull request, if it has given one."""
     base_symptoms: tuple[str, ...] = ()
-    """All that the attempts on the base have shown."""
+    """All symptoms that the attempts on the base have shown."""
     commit: Commit | None = None
     between: str = ""
     """The range in which the failure began, such as `1a2b3c4d..5e6f7a8b`, if no single commit is proved to cause it."""
@@ -250,7 +254,7 @@ class Trace(Record, frozen=True, kw_only=True):
 
 
 class Recheck(Record, frozen=True, kw_only=True):
-    """How a campaign has repeated the run of an open failure that its own jobs had not shown."""
+    """The result of repeating the run of an open failure that the campaign's own jobs had not shown."""
 
     run: str
     passes: bool | None
@@ -264,7 +268,7 @@ class Closed(Record, frozen=True, kw_only=True):
     entry: str
     at: datetime
     symptoms: tuple[str, ...] | None = None
-    """Those of the compared run. The entry's runs stay open for their other failures. None stands for all."""
+    """The symptoms that are proved fixed, or None for all. The entry's runs stay open for their other failures."""
 
 
 class Spread(msgspec.Struct, frozen=True, array_like=True):
@@ -318,7 +322,7 @@ class Reported(Record, frozen=True, kw_only=True):
     at: datetime
     verdict: Valid
     entries: tuple[str, ...] = ()
-    """The ids of those that it has shown."""
+    """The ids of the failures that its build has."""
     jobs: dict[Valid, int] = {}
     failpoints: dict[str, int] = {}
     figures: dict[str, Figures] = {}

@@ -41,7 +41,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
     root: Path
     paths: tuple[str, ...] = (".", ":!*.md")
-    """The files that can cause a failure, as pathspecs of git. Other files stay as they are when a commit is taken out."""
+    """The files that can cause a failure, as git pathspecs. Reverting a commit changes only these files."""
     checks: tuple[str, ...] = ()
     """The files of the test. A commit that changes only these has made a failure visible, but has not caused it."""
     build: str = ""
@@ -61,10 +61,11 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         return (system in OWN_SYSTEMS) != bool(self.build)
 
     def with_checks(self, files: Iterable[Path]) -> Repository:
-        """Returns the repository with these files, and the source of the client program, as those of the test.
+        """Returns the repository with `checks` set to these files and to the source files of the client program.
 
-        Ignores files elsewhere, and what git ignores in the client's folder, such as the output of its build.
-        Raises UsageError if one of them would lead from a copy of the repository back to the checkout.
+        Ignores files outside the repository, and files in the client's folder that git ignores, such as build output.
+        Raises UsageError if a file or the build command contains the absolute path of the checkout, because a copy of
+        the repository would then still use the original files.
         """
         client = self.client_folder
         listed = git(self.root, "ls-files", "-zco", "--exclude-standard", "--", client, check=False)
@@ -207,9 +208,10 @@ class Checkout:
             self.git("reset", "--quiet", "--hard")
 
     def _build(self, lent: Sequence[Path], is_late: Callable[[], bool]) -> None:
-        """Keeps the files of the last build, which saves time. Builds from scratch if other code has changed none of them.
+        """Builds the copy incrementally, which saves time. If the code has changed but no build product has, builds
+        again from scratch.
 
-        Otherwise, a Makefile that forgets a header would let all commits share one program.
+        Otherwise, a Makefile that forgets a header would make all commits share one binary.
         """
         tree, before = self.git("write-tree"), self._list_products()
         self.repository.run_build(self.copy, is_late)
@@ -231,7 +233,11 @@ class Checkout:
         }
 
     def _list_missing_checks(self) -> list[str]:
-        """A commit with its own client program needs no file of today's. The mix might not compile."""
+        """Returns the test files that the checked-out commit lacks, and that must be copied from the user's checkout.
+
+        If the commit has its own client program, it gets none of the current client's files, because a mix of both
+        might not compile.
+        """
         root, checks, client = self.repository.root, self.repository.checks, self.repository.client_folder
         has_client = self.git("ls-files", "--", client, ":!*.md")
         needed = (name for name in checks if not (has_client and Path(name).is_relative_to(client)))
@@ -297,7 +303,10 @@ class Checkout:
 
 @contextmanager
 def copy_repository(repository: Repository) -> Generator[Checkout]:
-    """Yields a temporary copy. Builds the user's checkout afterwards, because a commit may have replaced its image."""
+    """Yields a temporary copy of the repository.
+
+    Afterwards, rebuilds the user's checkout, because building another commit may have overwritten its container image.
+    """
     with scratch.folder("code") as folder:
         checkout = Checkout(repository, folder)
         try:
@@ -321,7 +330,7 @@ def explain(problem: Exception) -> str:
 def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:
     """Runs git in a folder, and returns its output. `text` is its input."""
     done = subprocess.run(
-        # An archive from a stranger may be a repository whose settings name a command as the monitor of its files.
+        # A repository from an untrusted archive may set `core.fsmonitor` to a command, which git would run.
         ["git", "-c", "core.fsmonitor=", *words],
         cwd=folder,
         env=make_environment(),

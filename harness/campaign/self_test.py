@@ -55,10 +55,13 @@ PLANTED = {
     "dynamo": ("lww-wall-clock", "ack-before-fsync", "hint-pop-first", "merkle-keys-only"),
     "txdb": ("retry-without-reading", "commit-without-majority"),
 }
-"""The sabotages of the built-in databases in the simulator, the grossest first. Each breaks another mechanism."""
+"""The planted bugs that serve as sabotages for the built-in databases in the simulator.
+
+The one that is easiest to notice comes first. Each breaks a different mechanism.
+"""
 
 PLANTING_SECONDS = 3.0
-"""About how long a worker takes to start with a planted bug, and afterwards without it."""
+"""About how long it takes to restart a worker with a planted bug, and afterwards to restart it without."""
 
 
 class SabotagedJob(Job, frozen=True, kw_only=True):
@@ -72,7 +75,10 @@ class SabotagedJob(Job, frozen=True, kw_only=True):
 
 
 def make_plan(plan: Plan) -> SelfTestPlan:
-    """Decides which sabotages each system gets. The time of a pull request belongs to its verdict, unless the user disagrees."""
+    """Decides which sabotages each system gets.
+
+    A pull request gets none unless the user sets `self_test`, because it needs its time for its verdict.
+    """
     share = plan.file.self_test if plan.file.self_test is not None else 0 if plan.base else SHARE
     found = SelfTestPlan(share=share)
     for system in dict.fromkeys(each.system for each in plan.configurations if share and not plan.planted):
@@ -134,7 +140,7 @@ class SelfTest:
         return None
 
     def keep(self, job: SabotagedJob, answer: Outcome | NoAnswer) -> None:
-        """Appends how a job has ended. One that was stopped without a proof may run again."""
+        """Appends the result of a sabotaged job. If the job was stopped before it had a verdict, it may be chosen again."""
         begun, began = self._running.pop(job.folder)
         record = replace(_judge(begun, job, answer), seconds=time.monotonic() - began)
         self._log.append(record)
@@ -143,7 +149,11 @@ class SelfTest:
             del self._records[record.key]
 
     def _choose_for(self, system: str) -> Sabotaged | None:
-        """The grossest sabotage gets all jobs until one of them fails. Then the sabotages take turns."""
+        """Returns the next sabotaged job of a system, or None if there is none or its share of the time is used up.
+
+        Until one job has noticed a sabotage, the sabotages run in order, the easiest to notice first. After that they
+        take turns.
+        """
         names, share = self._plan.sabotages[system], self._plan.share
         own = [each for each in self._records.values() if each.settings.system == system]
         jobs, spent = Counter(each.sabotage for each in own), sum(each.seconds for each in own)
@@ -173,7 +183,10 @@ def judge_begun_jobs(log: Log) -> None:
 
 
 def _find_best(name: str, passed: Iterable[Outcome]) -> Outcome | None:
-    """Returns the job that is likeliest to show a sabotage. A campaign finds a bug if any of its jobs does."""
+    """Returns the passed job that is likeliest to show a sabotage.
+
+    Picking the best job is fair, because a campaign finds a bug if any one of its jobs does.
+    """
     if name in SABOTAGES:
         return max(passed, key=lambda job: _count_power_losses(job) / (1 + job.seconds), default=None)
     usual = configuration.defaults(PLANTED_BUGS[name].preset, None)
@@ -233,18 +246,24 @@ def _read_effect(folder: Path) -> tuple[Effect, set[str]]:
 
 
 def _is_proved_before(index: int, anomaly: Anomaly, history: History) -> bool:
-    """An operation of the witness may have begun before that event, and have got its wrong answer afterwards."""
+    """Whether the whole witness was complete before the event at `index`.
+
+    Completions count too, because an operation may begin before that event and get its wrong answer afterwards.
+    """
     ends = (op.complete.index if op.complete else index for op in history.at(anomaly.proof))
     return max((*anomaly.proof, *ends), default=index) < index
 
 
 def _can_sabotage(s: Settings) -> bool:
-    """The history of a long run may not fit into memory."""
+    """Whether the world can sabotage syncs, and the run is not a long one, whose history may not fit into memory."""
     return SABOTAGE in world_settings(find_world(s.world)) and not is_long(make_test(s))
 
 
 def _can_plant(bug: str) -> bool:
-    """A change of the store may have removed the text that a patch replaces."""
+    """Whether the patch of a planted bug still applies.
+
+    A change to the store may have removed the text that it replaces.
+    """
     try:
         apply.patch_sources(PLANTED_BUGS[bug], apply.top())
     except (apply.DoesNotApply, OSError):
@@ -253,6 +272,6 @@ def _can_plant(bug: str) -> bool:
 
 
 def _guarantees_durability(s: Settings) -> bool:
-    """Registers that only converge may lose any write."""
+    """Whether acknowledged writes must survive. Registers that only guarantee convergence may lose any write."""
     test = make_test(s)
     return Checks.of(test.database).guarantees_by_checker(test.workload).get("lost_writes") != UNORDERED

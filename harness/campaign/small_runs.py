@@ -49,17 +49,22 @@ from sunder.nemeses.fault import tag_of
 TEST = "test_bug.py"
 
 EXAMPLES_MAX, TURNS_MAX = 4, 3
-"""A campaign shrinks at most this many runs of an entry, because another bug may hide among them. One run gets this many
-turns to find out what it needs."""
+"""A campaign shrinks at most EXAMPLES_MAX runs of an entry. It shrinks several because another bug may hide among them.
+
+One run gets at most TURNS_MAX turns of shrinking to find out which faults and settings its failure needs.
+"""
 
 ATTEMPTS_MAX, SECONDS_MAX = 60, 600.0
-"""A turn may take as long as this many short runs, but at most this time."""
+"""A turn of shrinking may take as long as ATTEMPTS_MAX short runs, but at most SECONDS_MAX."""
 
 SAVING_SHARE, OPERATIONS_SHARE = 0.1, 1 / 3
-"""The share of a turn for its last attempt and its files, and for removing single operations once the needs are known."""
+"""SAVING_SHARE of the remaining time is reserved for the last attempt and for writing the files.
+
+OPERATIONS_SHARE of a turn may go to removing single operations, once the needed faults and settings are known.
+"""
 
 STACK_SECONDS = 120.0
-"""The extra time of a turn for the stack of its small run, if the campaign has that much left."""
+"""The extra time that a turn gets to find the stack trace at the decisive event, if the campaign has that much left."""
 
 VARIATIONS = 6
 """How many variations of a small run must pass. `sunder fixed` runs more."""
@@ -79,7 +84,7 @@ class Shrink(Task, frozen=True, kw_only=True):
     total_seconds: float = 0
     """The time for shrinking, and then for the stack of the small run."""
     known: frozenset[str]
-    """The symptoms that the campaign lists. The first attempt with another one is saved."""
+    """The symptoms that the campaign already lists. The first attempt that shows any other symptom is saved."""
 
     @property
     def seconds_max(self) -> float:
@@ -128,7 +133,10 @@ class Shrink(Task, frozen=True, kw_only=True):
 
 
 def _explain(folder: Path, own: Mapping[str, Any], seconds: float) -> tuple[str, list[str]]:
-    """Returns the decisive sentence of a small run, and the top of its stack. A failure here must not cost the small run."""
+    """Returns a sentence about the decisive event of a small run, and the top of the stack at that event.
+
+    If that fails or takes too long, returns empty values, so that the small run is not lost.
+    """
     try:
         if seconds > 0:
             with at_most(seconds):
@@ -148,7 +156,8 @@ def _explain(folder: Path, own: Mapping[str, Any], seconds: float) -> tuple[str,
 def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tuple[Entry, Run]]:
     """Returns the next run to shrink for each entry that needs one. Those that most probably show a new bug come first.
 
-    `tried` has the results of this campaign so far. A muted symptom is left alone, and so is what the base has too.
+    `tried` has the results of this campaign so far. Skips muted symptoms, and failures that the base of a pull request
+    has too.
     """
     turns = Counter((each.job, each.failure.symptom) for each in tried)
     is_cut = {(each.job, each.failure.symptom): each.is_cut for each in tried}
@@ -169,7 +178,11 @@ def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tu
 
 
 def _list_candidates(entry: Entry) -> Sequence[Run]:
-    """A pull request shrinks only the run that it compares. A failure of an earlier campaign may still need shrinking."""
+    """Returns the runs of an entry that may be shrunk.
+
+    For a pull request, that is only the example, which is compared with the base. An entry from an earlier campaign
+    also offers only its example, if that is not shrunk yet.
+    """
     if entry.last_seen.base or not entry.runs:
         return [entry.example] if entry.is_present and not entry.example.small else []
     return entry.runs
@@ -182,14 +195,17 @@ def estimate_attempt(run: Run) -> float:
 
 
 def _estimate_cost(run: Run) -> tuple[bool, float, int]:
-    """Each fault and option of a run costs attempts."""
+    """Returns a sort key by which the run that is cheapest to shrink comes first. Each fault and option costs attempts."""
     return not run.small, find_world(run.job.settings.world).attempt_seconds, len(run.job.conditions.words)
 
 
 def plan_turn(
     plan: Plan, entry: Entry, run: Run, seconds_left: float, others: int, known: frozenset[str]
 ) -> Shrink:
-    """Returns the task that shrinks a run. It spares some time for the `others` that wait for the same worker."""
+    """Returns the task that shrinks a run.
+
+    `others` is the number of runs that wait for the same worker, and some time is left for them.
+    """
     left = (1 - SAVING_SHARE) * seconds_left
     usual = min(ATTEMPTS_MAX * find_world(run.job.settings.world).attempt_seconds, SECONDS_MAX)
     seconds = min(left, plan.shrink_seconds or usual)

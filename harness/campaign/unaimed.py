@@ -28,16 +28,25 @@ ELECTIONS = 40
 more settings."""
 
 JOBS_WANTED = 12
-"""Jobs in simulated time are between half and twice that length, so that each workload gets about this many, or more."""
+"""A job in simulated time lasts between half and twice ELECTIONS.
+
+Its length is chosen so that each workload gets about this many jobs, or more.
+"""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
-"""The share of the budget for jobs in real time, if the others simulate it. One seed alone often misses a fault."""
+"""The share of the budget for jobs in real time, if the other jobs run in simulated time.
+
+Each of their workloads should get at least REAL_SEEDS_MIN seeds, because one seed alone often misses a fault.
+"""
 REAL_SLOWDOWN = 2
 """With its start and its checks, a job in real time takes about this many times its planned length."""
 
 HEAVY_COST, HEAVY_SECONDS_MIN = 50, 300
-"""A job in simulated time takes minutes if the calls of each operation, times the seconds of a short run, reach this cost.
-Such a workload needs this much of a campaign."""
+"""A workload is heavy if its calls per operation, times the seconds of a short run, reach HEAVY_COST.
+
+One of its jobs in simulated time then takes minutes. It is tested only if its share of the campaign is at least
+HEAVY_SECONDS_MIN of core time.
+"""
 
 
 def make_plan(
@@ -105,7 +114,10 @@ def _list_configurations(system: str, world: str | None, own: Mapping[str, Any])
 def _simulate_time(
     usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], smoke_test_seconds: float
 ) -> list[Settings]:
-    """Returns the configurations of a world that stands in for the usual one, or nothing if there is none that works."""
+    """Returns the configurations for a world with simulated time that can replace the usual world.
+
+    Returns an empty list if no such world works here.
+    """
     world = next((each for each in WORLDS.values() if each.confirmed_in == usual.world), None)
     test = make_test(usual)
     if world is None or test.world.finds_running_nodes(test.database):
@@ -125,7 +137,11 @@ def _simulate_time(
 
 
 def _try(settings: Settings, seconds_max: float) -> str:
-    """Returns why a short run without faults proves nothing, or "". A slow machine is no such reason."""
+    """Makes a short run without faults.
+
+    Returns its message if it ends in a harness error or no operation is answered, or else "". A run that only takes too
+    long counts as fine.
+    """
     try:
         with at_most(seconds_max):
             result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1), lean=True)
@@ -159,7 +175,10 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
 
 
 def _write_part(settings: Settings, chosen: Mapping[str, Any], share_seconds: float) -> dict[str, Any]:
-    """Returns a part of a campaign file. The user's `chosen` settings stay."""
+    """Returns a part of a campaign file for these settings.
+
+    It does not override the settings that the user has `chosen`.
+    """
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
     seconds = _plan_seconds(settings, share_seconds)
     own = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
@@ -168,9 +187,10 @@ def _write_part(settings: Settings, chosen: Mapping[str, Any], share_seconds: fl
 
 
 def _plan_seconds(settings: Settings, share_seconds: float = math.inf) -> float:
-    """Returns the length of a job. In real time, a job mostly waits. In simulated time, it pays for each call.
+    """Returns the length of a job in seconds.
 
-    `share_seconds` is its workload's part of the budget.
+    In real time, a job mostly waits, so all workloads get the same length. In simulated time, each call costs CPU time,
+    so workloads with more calls per operation get shorter jobs. `share_seconds` is the workload's part of the budget.
     """
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9

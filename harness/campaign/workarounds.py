@@ -1,8 +1,9 @@
 """Gets a campaign past the failures that it knows, because a shallow bug ends most jobs and so hides all deeper ones.
 
-A *trait* is something that a job has, and that another job could do without: a family of faults, the value of a setting,
-or the lack of a mild workaround. A failure's suspects are the traits that best explain it. Further jobs avoid them. If the
-failure comes all the same, that job clears the suspect, and the next one takes its place.
+A *trait* is something that a job has, and that another job could do without: a family of faults, the value of a
+setting, or the lack of a mild workaround. The *suspects* of a failure are the traits that best explain it. Further jobs
+avoid them. If the failure still occurs in such a job, that suspect is cleared, and the next likeliest trait takes its
+place.
 """
 
 from collections import Counter, defaultdict
@@ -35,13 +36,20 @@ SEPARATION = " or ".join(SEPARATIONS)
 """Either of these families often does the same harm, so jobs avoid them together."""
 
 KNOWN_SHARE_MAX, KNOWN_SHARE_HIGH = 0.1, 0.15
-"""Below the first share of the time, known failures are not avoided. So each family keeps some jobs, and a wrong suspicion ends.
+"""Limits on the share of the time that goes to jobs which show only known failures.
 
-Above the second, no time is left to try the mild workarounds first, or to look behind a known failure.
+Below KNOWN_SHARE_MAX, known failures are not avoided. So each family still gets some jobs, and a wrongly suspected
+trait comes back.
+
+Above KNOWN_SHARE_HIGH, jobs avoid all suspects at once, without trying the mild workarounds first. They also end at a
+known failure.
 """
 
 PULL_REQUEST_FACTOR = 5
-"""A pull request allows this many times both shares. Its change must meet the faults that old bugs need, too."""
+"""For a pull request, both limits are this many times higher.
+
+Its change must also be tested under the faults that trigger old bugs.
+"""
 
 SUSPECTS_MAX = 3
 
@@ -66,7 +74,7 @@ def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
 
 
 def apply_mild_workarounds(asked: Settings, drawn: Settings, suspects: Collection[str]) -> Settings:
-    """Returns the settings without those of the mild traits that are suspects."""
+    """Returns the settings with a workaround for each mild trait that is among the suspects."""
     workarounds = {
         CRASHED_START: {"crashed_start": None},
         UNSYNCED_START: {"synced_start": None},
@@ -86,7 +94,7 @@ def drop_families(drawn: Settings, suspects: Collection[str]) -> tuple[str, ...]
 
 
 def measure_known_share(jobs: Sequence[Outcome]) -> float:
-    """Returns the share of the time for the jobs that have shown only failures of earlier ones."""
+    """Returns the share of the time that went to failed jobs which showed only symptoms that earlier jobs had shown."""
     seen, seconds = set[str](), 0.0
     for job in (each for each in jobs if each.verdict in FAILED):
         own = {failure.symptom for failure, _ in job.failures}
@@ -116,7 +124,10 @@ def find_suspects(jobs: Sequence[Outcome], factor: float = 1) -> list[str]:
 
 
 def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str]:
-    """Returns the traits that all jobs with an error had, and no job that ran to its end. Chance causes some errors."""
+    """Returns the traits that all jobs with an error had, and that no valid or invalid job had.
+
+    Returns none if chance may have caused the error.
+    """
     harmless = {trait for job in jobs if job.verdict in (Valid.VALID, Valid.INVALID) for trait in job.traits}
     shared = set(errors[0].traits).intersection(*(each.traits for each in errors))
     usual = {HARSH_FILE_SYSTEM, BROKEN_NODES}  # jobs have these by default, and not by their seed
@@ -124,9 +135,11 @@ def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> 
 
 
 def _avoid_error(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str]:
-    """Returns the suspects of an error. A family that is avoided cannot clear itself, and all jobs share some families.
+    """Returns the traits that the next job should avoid because of a harness error.
 
-    So one error is too little to suspect a family. After more, and once a job has done without them, each job tries one again.
+    A single error is not enough to suspect a fault family. Many jobs share families by chance, and a family that is
+    avoided can never be shown to be harmless. After several errors, the shared families are avoided too. If there are
+    several of them, and the latest job did not have the error, each new job tries one of them again.
     """
     shared = [each for each in find_settings_behind(errors, jobs) if each != SEPARATION]
     families = [each for each in shared if each in errors[0].settings.nemesis]
@@ -153,7 +166,7 @@ def _choose_workaround(
 
 
 def _explain(symptom: str, failed: set[int], jobs: Sequence[Outcome]) -> Iterator[str]:
-    """Yields the trait that best explains a failure, and then those for the jobs that did without it."""
+    """Yields the trait that best explains a failure. Then repeats this for the failed jobs that did not have that trait."""
     own = [each for each in jobs if id(each) in failed]
     had = Counter(trait for each in jobs for trait in each.traits)
     together = Counter(trait for each in own for trait in each.traits if trait not in MILD)
@@ -161,8 +174,13 @@ def _explain(symptom: str, failed: set[int], jobs: Sequence[Outcome]) -> Iterato
     blamed = Counter(name for each in own for name in each.blamed.get(symptom, ()))
 
     def weigh(trait: str) -> tuple[bool, bool, float]:
-        """The fault that most witnesses name comes first. Most failures need a fault, so a family that all had comes
-        before a setting that a few share by chance. A setting ranks with it if more jobs have passed without it than failed."""
+        """Returns a sort key by which the likeliest cause is the greatest.
+
+        A fault that most witnesses name ranks first. Next comes a fault family that all failed jobs had, because most
+        failures need a fault, while a few jobs may share a setting by chance. A setting that all failed jobs had ranks
+        with such a family only if the jobs without it outnumber the failed jobs. Ties go to the trait that raises the
+        failure rate most.
+        """
         without = Rate(len(own) - together[trait], len(jobs) - had[trait])
         is_needed = not without.matched and (trait in families or len(jobs) - had[trait] > len(own))
         return (
@@ -171,7 +189,7 @@ def _explain(symptom: str, failed: set[int], jobs: Sequence[Outcome]) -> Iterato
             Rate(together[trait], had[trait]).likely - without.likely,
         )
 
-    # A setting that every job has had is compared with nothing, and perhaps no seed can avoid it.
+    # Skip a setting that every job has had. There is no job to compare it with, and perhaps no seed can avoid it.
     possible = (
         each for each in together if together[each] > 1 and (each in families or had[each] < len(jobs))
     )

@@ -28,7 +28,8 @@ async def run_rounds(session: Session) -> None:
     async with aclosing(load), session.running_nodes(), aclosing(timer):
         participants = Participants(session, list_participants(session.workload))
         await participants.set_up()
-        # A crash in the first start may have been fatal. A control start and the trial of large values end here too.
+        # The run may already be over: a crash during the first start may have been fatal. Runs that only test the
+        # start, or only try large values, also end here.
         if session.stopping.is_set():
             return
 
@@ -51,7 +52,8 @@ async def run_rounds(session: Session) -> None:
             await observation.stop(wait=False)
             return
 
-        # The faults that are left end. A classic test, which is one round, leaves most of them to this step.
+        # Heal all faults that are still active. In a classic test, which has only one round, most faults are healed
+        # here.
         session.recorder.begin("heal")
         await session.nemesis.heal_all()
         await start_exited_nodes(session)

@@ -1,4 +1,4 @@
-"""What the faults of a run have done so far: which are active, which nodes they have hit, and when they have ended."""
+"""Tracks what the faults of a run have done so far: which are active, which nodes they have hit, and when they ended."""
 
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses import fault as faults
@@ -11,7 +11,10 @@ from sunder.nemeses.process import Restart
 from sunder.nemeses.target import find_victim, list_victims, nodes_in
 
 NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
-"""The heals whose faults end only when they have completed. All others take effect at once."""
+"""The heals that end their fault only when they have completed.
+
+All other heals take effect as soon as they are injected.
+"""
 
 
 class Effects:
@@ -25,22 +28,22 @@ class Effects:
         self.victims: list[str] = []
         """The nodes that the faults of this round have hit. The latest one comes last."""
         self.last_victims: dict[str | None, str] = {}
-        """The node that the latest fault of each family has hit most. The key None stands for any family."""
+        """The main victim of the latest fault of each family. The key None stands for any family."""
         self.last_message: tuple[str, str] = "", ""
         """The sender and the receiver of the message that a dense round has last waited for."""
         self.hit_order: list[str] = []
         """The nodes that any fault has hit, each once. The latest one comes last."""
         self.absences: list[tuple[str, Disruption]] = []
-        """The nodes that are dead, paused, stuck on their disks, or on the small side of a partition, each with its fault."""
+        """The nodes that are *away*, each with its fault: dead, paused, stuck on their disks, or on the minority side of a partition."""
         self.ended_ns = self.completed_ns = 0
         """When a fault last ended, and when the latest fault or heal completed."""
         self.all_dead_ns = 0
         """When a fault has last left no node running."""
         self.failover_ns = 0
-        """The longest time so far in which no client was served, and which has ended before any heal."""
+        """The longest failover so far: a time after a fault in which no client was served, and which ended before any heal."""
         self._nodes = nodes
         self._broken: dict[Heal, set[str]] = {}
-        """The heals that are still needed, each without its nodes, and the nodes that need it."""
+        """Maps each heal that is still needed to the nodes that need it. The keys are heals with an empty list of nodes."""
         self._is_failing_over = False
         """Whether the latest step was a fault, and not a heal."""
 
@@ -54,7 +57,11 @@ class Effects:
         return {faults.FAMILY_OF.get(name, name) for name in self.standing}
 
     def find_broken(self, heal: Heal) -> set[str] | None:
-        """Returns the nodes that need a heal of this kind. None if it is not needed, and no nodes if it concerns all."""
+        """Returns the nodes that need a heal of this kind.
+
+        Returns None if no such heal is needed, and an empty set if the heal is needed but names no nodes, because it
+        applies to all.
+        """
         return self._broken.get(for_nodes(heal, ()))
 
     def list_away(self) -> list[str]:
@@ -68,7 +75,10 @@ class Effects:
         return [node for node in self.list_away() if not self.is_dead(node)]
 
     def note_attempt(self, fault: Action, silence_ns: int) -> None:
-        """`silence_ns` is the longest time since the last attempt in which no client was served."""
+        """Notes that a fault or heal is about to be injected.
+
+        `silence_ns` is the longest time without a served client since the previous one.
+        """
         if self._is_failing_over:
             self.failover_ns = max(self.failover_ns, silence_ns)
         self._is_failing_over = isinstance(fault, Disruption)

@@ -1,7 +1,8 @@
 """Decides which steps of the nemesis may run beside each other.
 
-Each step runs in the lane of what it changes, and keeps this lane until it is proved. Steps begin in the order of the plan,
-but a step waits only for the lanes that it needs. So a slow restart or a slow proof does not delay a partition.
+A *lane* is a lock on one kind of state: processes, links, clocks or clients. Each step takes the lane of the state that
+it changes, and holds it until its effect is verified. Steps begin in the order of the plan, but a step waits only for
+the lanes that it needs. So a slow restart or a slow verification does not delay a partition.
 """
 
 from collections.abc import Callable, Sequence
@@ -20,14 +21,14 @@ Lane = Literal["processes", "links", "clocks", "clients"]
 ALL: tuple[Lane, ...] = get_args(Lane)
 
 BRIEF_NS = 50_000_000
-"""On real nodes, a pause that is planned for less than this ends without a further command."""
+"""On real nodes, a pause that is planned to be shorter than this ends by itself, without a separate command to resume."""
 BRIEF_LATENESS_NS_MAX = 10 * BRIEF_NS
-"""Its heal is recorded within this time, although requests may come first."""
+"""The heal of such a pause is recorded within this time, even if requests are sent before it."""
 
 
 @dataclass(eq=False)
 class OpenStep:
-    """A planned fault or heal that has begun, and is not proved yet."""
+    """A planned fault or heal that has begun, but whose effect is not verified yet."""
 
     position: int
     """Its place in the plan."""
@@ -35,7 +36,7 @@ class OpenStep:
     """The lanes that it needs now."""
     lookahead: Lookahead
     is_delayed: bool
-    """Whether its delay lasts. No later step begins meanwhile, so that the order stays."""
+    """Whether it is still waiting out its delay. No later step begins meanwhile, so that the steps keep their order."""
 
 
 class Lanes:
@@ -44,7 +45,10 @@ class Lanes:
     def __init__(
         self, plan: Plan, needs_all: Callable[[Action], bool], end_ns: int, *, overlap: bool
     ) -> None:
-        """A fault that `needs_all` runs alone. Unless steps may `overlap`, all of them do. The plan ends at `end_ns`."""
+        """A step runs alone if `needs_all` returns true for it.
+
+        Without `overlap`, every step runs alone. The plan ends at `end_ns`.
+        """
         self.overlap = overlap
         self.open: dict[str | None, OpenStep] = {}
         """The open steps, by the key of their operations. A step that begins beside another has its lane as its key."""
@@ -67,7 +71,10 @@ class Lanes:
         return self._fits_beside(plan.steps[plan.position], [lane for step in steps for lane in step.lanes])
 
     def begin(self, fault: Action, now_ns: int, *, predict_heal: Callable[[Action], Action]) -> OpenStep:
-        """Takes the next step of the plan. If a fault was late, its heal waits as long, so that the fault keeps its length."""
+        """Takes the next step of the plan.
+
+        If a fault was injected late, its heal is delayed by as much, so that the fault lasts as long as planned.
+        """
         position, lanes = self._plan.take(), self._list_needed(fault)
         late_ns, planned = (
             self._late_ns.pop(list_lanes(fault)[0], None),
@@ -105,7 +112,10 @@ class Lanes:
             self._late_ns[lanes[0]] = late_ns
 
     def narrow(self, step: OpenStep) -> None:
-        """Lets a step keep only its first lane, because only its proof is left."""
+        """Releases all lanes of a step but its first.
+
+        Call this when the step is injected, and only its verification is left.
+        """
         if step.lanes != ALL:
             step.lanes = step.lanes[:1]
             self.on_free()
@@ -114,11 +124,15 @@ class Lanes:
         self._late_ns.clear()
 
     def _list_upcoming(self, position: int, lanes: tuple[Lane, ...]) -> Sequence[TimedFault]:
-        """Returns this step and the later ones of its round, if they may begin before its nodes have started."""
+        """Returns this step and the later steps of its round.
+
+        Returns none if the later steps must wait until the nodes of this step have started.
+        """
         planned, _ = split_round(self._plan.steps[position:])
         if not planned:
             return ()
-        # Steps in other lanes do not wait anyway. The last of them may leave a fault that keeps nodes from starting.
+        # Skip the following steps that run in other lanes, because they do not wait for this one. Keep the last of
+        # them, because it may leave a fault that keeps nodes from starting.
         while lanes != ALL and len(planned) > 2 and not faults.takes_nodes(planned[2].fault):
             if not self._fits_beside(planned[1], lanes[:1]):
                 break
@@ -134,9 +148,10 @@ class Lanes:
 
 
 def _find_patience_ns(planned: Sequence[TimedFault]) -> int:
-    """Returns how long the first step may wait for nodes. Then a fault is due that need not wait for them.
+    """Returns how long the first step may wait for its nodes: until the next step is due that does not have to wait for
+    them.
 
-    Faults that take further nodes away wait, and so do the heals of these faults.
+    Faults that take further nodes away do have to wait, and so do the heals of those faults.
     """
     if not planned or isinstance(planned[0].fault, faults.Quiesce):
         return NEVER
@@ -160,15 +175,16 @@ def list_lanes(fault: Action) -> tuple[Lane, ...]:
     """
     match fault:
         case faults.Kill() | faults.Stop() | faults.NewAddress() | faults.Restart(upgraded=False):
-            # A container's network ends and begins with its process, and a new process gets all active faults again.
+            # A container's network starts and ends with its process, and all active faults are applied again to a new
+            # process.
             return "processes", "links", "clocks"
         case faults.Pause() | faults.Throttle() | faults.Resume():
-            return "processes", "clocks"  # a stopped process does not show its clock
+            return "processes", "clocks"  # a paused process cannot report its clock
         case faults.Partition() | faults.HealPartition() | faults.Impair() | faults.RestoreLinks():
             return ("links",)
         case faults.Skew() | faults.Drift() | faults.Strobe() | faults.ResetClocks():
             return ("clocks",)
         case faults.PauseClients() | faults.KillClients() | faults.ResumeClients():
             return ("clients",)
-        case _:  # it may change anything, so it runs alone until it is proved
+        case _:  # it may change anything, so it runs alone until it is verified
             return ALL

@@ -1,7 +1,7 @@
 """The plan of a run, and its time.
 
-The plan's time is the time of the run minus a lag. It stands still while sunder examines the cluster between two rounds, and
-falls behind if a step is late. Only `Plan` changes it.
+The plan has its own clock, which is the time of the run minus a lag. This clock stands still while sunder examines the
+cluster between two rounds, and falls behind if a step is late. Only `Plan` changes it.
 """
 
 from collections.abc import Callable, Sequence
@@ -22,7 +22,7 @@ class Plan:
         """`now_ns` returns the time of the run. A `replayed` schedule replaces the steps."""
         every = sorted(replayed.faults, key=lambda e: (e.time, e.order)) if replayed else steps
         self.steps = [each for each in every if not isinstance(each.fault, FirstStartFault)]
-        """The world injects the crashes in a first start itself, before the run."""
+        """All steps, except for crashes during a node's first start. The world injects those itself, before the run."""
         self.position = 0
         """The number of steps that have begun."""
         self._run_ns = now_ns
@@ -43,7 +43,10 @@ class Plan:
 
     @property
     def has_more(self) -> bool:
-        """Whether steps are left. A replayed round that settles also counts those that its original had left."""
+        """Whether steps are left.
+
+        While a replayed round settles, this is also true if the original run had steps left at that point.
+        """
         lookahead = self.steps[self.position - 1].lookahead if self.is_settling else None
         return bool(self.remaining or (lookahead and lookahead.has_more))
 
@@ -58,11 +61,14 @@ class Plan:
         return self.position - 1
 
     def may_overlap(self, step: TimedFault) -> bool:
-        """Whether a step may begin beside open ones. In a replay, it must have done so in the original run."""
+        """Whether a step may begin while others are open. In a replay, it may only if it did so in the original run."""
         return not self._is_replay or (step.overlaps and not self._is_ordered)
 
     def may_outlast(self, step: TimedFault) -> bool:
-        """Whether the nodes of a step may still be starting when it ends. In a replay, they must have been in the original."""
+        """Whether a step may end while its nodes are still starting.
+
+        In a replay, it may only if it did so in the original run.
+        """
         return not self._is_replay or step.left_starting
 
     def replace_rest(self, other: list[TimedFault]) -> None:
@@ -100,7 +106,10 @@ class Plan:
         self._lag_ns = max(self._lag_ns, run_ns - planned_ns)
 
     def stretch_round(self, factor: float) -> None:
-        """Makes the next round last this many times as long. Its end stays, so `postpone` its first step afterwards."""
+        """Makes the next round `factor` times as long, by moving its steps earlier.
+
+        Its end stays where it is, so call `postpone` for its first step afterwards.
+        """
         steps, end = self.next_round
         if end is not None:
             self.steps[self.position : self.position + len(steps)] = [

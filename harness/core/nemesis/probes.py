@@ -13,7 +13,7 @@ RECENT_NS = 250_000_000
 """If probes are inline, the state is recorded before a fault if the last record is older than this."""
 
 PROBE_NS = 300_000_000
-"""The time that a probe may need on real nodes. It fits only into longer gaps of the plan."""
+"""The time that a probe may need on real nodes. Probes run only in gaps of the plan that are at least this long."""
 
 
 class Probes:
@@ -60,7 +60,10 @@ class Probes:
                 await self._probe("now")
 
     async def end_gap(self) -> None:
-        """Waits for the planned probes. A slow machine must not leave them out, because they are evidence."""
+        """Ends the current gap, and waits for its probes.
+
+        They are evidence, so they must not be skipped on a slow machine.
+        """
         for task, end in [*self._planned.items()]:
             end.cancel()
             try:
@@ -89,7 +92,10 @@ class Probes:
             pass
 
     async def _probe(self, when: Literal["before", "after", "now"], **about: Any) -> bool:
-        """Returns False, and records nothing, if a step may have changed the state meanwhile."""
+        """Records the state of the cluster.
+
+        Returns False, and records nothing, if a step began or ended while the state was being read.
+        """
         changes = self._changes
         meta: dict[str, Any] = {"when": when, **about}
         state = await self._world.cluster_state()

@@ -1,7 +1,7 @@
 """Follows the nodes that keep running after an error of their disk.
 
-Such a node must still answer. The next kill would hide a hang, so sunder asks the node right after the heal. If it needs
-a restart by design, it then gets one.
+Such a node must still answer. The next kill would hide that it hangs, so sunder sends it requests right after the heal.
+If the database declares that it needs a restart after this harm, the node is then restarted.
 """
 
 import asyncio
@@ -26,16 +26,16 @@ from sunder.nemeses.target import nodes_in
 
 
 class Survivors:
-    """The nodes that have met a file error, or a harm in `needs_restart`, and await their heal."""
+    """The running nodes that have had a file error, or a harm listed in `Tolerance.needs_restart`, and are not healed yet."""
 
     def __init__(self, cluster: RunningCluster, recorder: Recorder) -> None:
         self._cluster, self._recorder = cluster, recorder
         self._declared = read_harm(Tolerance.of(cluster.database).needs_restart)
         self._hit: dict[tuple[str, type[Action]], Harm] = {}
-        """The harm of each node, by the heal that ends it."""
+        """Maps each node and the class of the heal that it waits for to the harm that it has had."""
 
     def concerns(self, step: Action) -> bool:
-        """Whether this step may be such a heal."""
+        """Whether this step may be the heal of one of these nodes."""
         return any(heal is type(step) for _, heal in self._hit)
 
     def follow(self, step: Action, harm: Harm, evidence: Evidence) -> dict[str, Harm]:
@@ -75,7 +75,11 @@ class Survivors:
             alarm.cancel()
 
     async def _must_answer(self, node: str) -> bool:
-        """A standby may ignore clients by design, and some drivers report an exit as a timeout."""
+        """Whether silence of this node would be a failure.
+
+        It is not for a standby, which may ignore clients by design. Nor is it for a dead node, which some drivers
+        report as a timeout.
+        """
         formation = self._cluster.formation
         if (formed := formation.first) is None or formed.canary_error:
             return False
@@ -83,7 +87,10 @@ class Survivors:
         return not has_role and await self._cluster.world.node(node).state() != DEAD
 
     async def _try_requests(self, node: str) -> str:
-        """Returns the last error if all requests time out. A write follows each read, because some reads wait for their key."""
+        """Sends reads and writes to a node. Returns the last error if all of them time out, or else "".
+
+        A write follows each read, because some reads block until their key exists.
+        """
         error = ""
         for operations in list_canary_operations(self._cluster):
             with closing(Canary(self._cluster, operations)) as canary:

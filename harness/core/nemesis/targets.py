@@ -40,7 +40,10 @@ class Targets:
     name_key: Callable[[str], str] = lambda key: key
     """Returns the name under which clients use a key now, such as `k0-w17` for `k0`."""
     hit_order: Callable[[], Sequence[str]] = tuple
-    """Returns the nodes that are chosen last, in this order, if a target leaves a choice."""
+    """Returns the nodes that earlier faults have hit, the most recent last.
+
+    If a target leaves a choice, these nodes are chosen last, in this order.
+    """
 
     def __post_init__(self) -> None:
         self._keys = sorted(
@@ -86,7 +89,7 @@ class Targets:
         return found, ", ".join(aims)
 
     def predict(self, fault: Action) -> str:
-        """Returns the node that a fault or heal would hit most now, or "" if that is not known yet."""
+        """Returns the main victim that a fault or heal would have now, or "" if that is not known yet."""
         victim = find_victim(self.predict_heal(fault))
         if victim in self.single:
             return self.single[victim]()
@@ -120,7 +123,7 @@ class Targets:
         unnamed = [node for node in mixed if node not in named]
         node = known or (mixed[-1] if last and "without" in group_of(target) else [*unnamed, *mixed][0])
         if group := group_of(target):
-            # A node that the fault names too comes last. It may be the other side of a partition.
+            # Nodes that the fault also names directly come last, because they may be the other side of a partition.
             others = sorted((each for each in mixed if each != node), key=lambda each: each in named)
             sizes = {"majority": len(mixed) // 2 + 1, "minority": max(1, (len(mixed) - 1) // 2), "one": 1}
             candidates = [node, *others] if group[1] == "with" else others

@@ -1,4 +1,4 @@
-"""Keeps the work that continues after its fault has completed: restarts, membership changes, and heals that failed."""
+"""Tracks the work that continues after its step has completed: restarts, membership changes, and heals that failed."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,11 +17,17 @@ from sunder.nemeses.process import Restart
 from sunder.nemeses.target import nodes_in
 
 SETTLE_NS_MAX = 10_000_000_000
-"""How long a membership change waits for restarted nodes. They may need the nodes that the change lets join."""
+"""How long a membership change waits for restarted nodes.
+
+The wait is limited because those nodes may be unable to start until the change has let other nodes join.
+"""
 
 
 class Unfinished:
-    """The unfinished work of a nemesis. It is true while a node is starting, or while the members are changing."""
+    """The unfinished work of a nemesis.
+
+    The object is truthy while a node is starting, or while a membership change is in progress.
+    """
 
     def __init__(
         self,
@@ -43,11 +49,14 @@ class Unfinished:
         return bool(self._starting or self._changing)
 
     def concerns(self, fault: Action) -> bool:
-        """Whether the step of this fault may have to go on with unfinished work, which can change any node."""
+        """Whether injecting this fault may first have to continue unfinished work, which can affect any node."""
         return bool(self._changing or self._failed or (self._starting and takes_nodes(fault)))
 
     async def make_room_for(self, fault: Action) -> None:
-        """Waits before a fault that takes nodes away, so that too few nodes do not remain by accident."""
+        """Waits for unfinished work before a fault that takes nodes away.
+
+        Otherwise, more nodes could be down at once than the plan intends.
+        """
         await self.await_changes(self._patience_ns())
         if self._changing and isinstance(fault, RingFault):
             raise Unsupported("an earlier change of the members has not ended")
@@ -79,7 +88,10 @@ class Unfinished:
     # Membership changes
 
     async def settle(self, fault: SettleRing) -> Evidence:
-        """Completes the membership changes, for example lets a node join. They continue if another fault is due earlier."""
+        """Completes the membership changes, for example by letting a node join.
+
+        If another fault is due before they end, they continue in the background.
+        """
         await self.await_changes(self._patience_ns())
         if self._changing:
             return self._continues(self._world.now_ns())

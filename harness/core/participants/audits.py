@@ -1,4 +1,4 @@
-"""Reads retired keys in a run that is judged while it lasts, because a lost write shows only when somebody reads it.
+"""Reads retired keys in a long run that is judged while it runs, because a lost write only shows when its key is read.
 
 Each key is read when its generation retires, and again half a minute later, because the first answer may have been stale.
 If a fault comes in between, the second read follows its heal. A sample of all old keys is read once more at the end of
@@ -21,18 +21,18 @@ from sunder.history.op import AUDITED
 POLL_NS = 100_000_000
 
 CALM_NS, PATIENCE_NS = 2_000_000_000, 60_000_000_000
-"""Keys are read again when no fault has been active for CALM_NS, or when they have waited for PATIENCE_NS."""
+"""Keys are read a second time when no fault has been active for CALM_NS, or when they have waited for PATIENCE_NS."""
 
 BACKLOG_MAX = 3
-"""If more generations wait for their first read, the oldest is judged without it, and is read later."""
+"""If more generations of keys than this wait for their first read, the oldest is judged without that read, and is read later."""
 
 WAITING_MAX = 1_000
 
 SAMPLE_PATIENCE_SECONDS = 1.0
-"""The sample ends when no key could be read for this long."""
+"""The final read of the sample of old keys ends when no key could be read for this long."""
 
 UNREAD_MAX = 600
-"""This many keys of the sample get final reads, if they could not be read before."""
+"""At most this many keys of the sample that could not be read are added to the final reads."""
 
 
 class _Retired(NamedTuple):
@@ -56,7 +56,8 @@ class Audits(Participant):
         self._last_retired = -1
 
     async def set_up(self) -> None:
-        await self.session.ask_judge("anomaly")  # the judge begins to read
+        # The first question makes the judge start reading the history.
+        await self.session.ask_judge("anomaly")
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -68,7 +69,7 @@ class Audits(Participant):
 
     async def end_round(self) -> None:
         if not self.session.test.world.pacing.polls_nodes:
-            await self.session.alarms.poll()  # an interrupted run keeps them
+            await self.session.alarms.poll()  # record the alarms now, so that an interrupted run has them too
 
     async def wind_down(self) -> None:
         self._keys.wanted += (await self.session.ask_judge("unsettled")).unsettled

@@ -22,7 +22,10 @@ DIGEST_PAUSE_NS = 250_000_000
 FIRST_DIGEST_ATTEMPTS = 8
 
 LOADED_SHARE_MAX = 0.05
-"""The share of a soak in which members are compared. A digest of much data is slow, and takes the node's time."""
+"""The largest share of a soak that is spent on comparing members.
+
+A digest of much data is slow, and keeps the node busy.
+"""
 
 Answers = Mapping[str, list[Digest]]
 
@@ -35,7 +38,7 @@ class Digests(Participant):
         self._limit_ns = math.ceil(seconds * SECOND) if seconds else session.test.recovery_ns
         """How long the checker lets a member differ. Once a difference is proved, the last comparison is short."""
         self._silent = set[str]()
-        """The members that have once given no digest for all this time. No later round waits for them."""
+        """The members that have given no digest during a whole comparison. Later rounds do not wait for them."""
         self._has_stood_still = False
         """Whether the latest comparison has ended because no answer had changed for the whole limit."""
         self._loaded_ns = 0

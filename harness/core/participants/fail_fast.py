@@ -1,4 +1,4 @@
-"""`--fail-fast`: ends a run at its first proof of a failure. It changes nothing before that, and so no verdict.
+"""`--fail-fast`: ends a run as soon as a failure is proved. Until then the run is unchanged, so the verdict is the same.
 
 The run asks the live judge at fixed times, and waits for each answer. Simulated time stands still meanwhile, so each run of a
 seed stops at the same moment. On real nodes, the clients go on.
@@ -13,10 +13,17 @@ from sunder.harness.judging.live import Question
 from sunder.history.generator import SECOND
 
 ASK_EVERY_NS = 249_999_999
-"""It is no round number, because faults often begin at round times, and a replay could change the order of the two."""
+"""How often the judge is asked.
+
+It is not a round number, because faults often begin at round times, and a replay could then swap the order of the
+question and the fault.
+"""
 
 GROWTH = 1.2
-"""Without windows, each question costs as much as the whole history. So it must have grown this much in events or in time."""
+"""Without windows, the judge checks the whole history for each question.
+
+So the run asks again only when the history has grown by this factor, in events or in time.
+"""
 
 
 class FailFast(Participant):
@@ -44,14 +51,18 @@ class FailFast(Participant):
         if session.has_windows or session.keys.events > self._due_events or now_ns > self._due_ns:
             self._due_events, self._due_ns = GROWTH * session.keys.events, GROWTH * now_ns + SECOND
             await self._stop_if_found("anomaly")
-        if session.nemesis.plan.is_settling and not session.has_windows:  # it may wait for a dead node
+        # The round may be stuck waiting for a dead node.
+        if session.nemesis.plan.is_settling and not session.has_windows:
             if not session.test.world.pacing.polls_nodes:
                 await session.alarms.poll()
             await self._judge_nodes()
         return False
 
     async def _judge_nodes(self) -> None:
-        """Crashes and alarms count only after the faults of their round, which may excuse them."""
+        """Asks the judge about new crashes and alarms.
+
+        Call this only after the faults of a round, because those may excuse them.
+        """
         if self.session.alarms.has_news:
             self.session.alarms.has_news = False
             await self._stop_if_found("nodes")
@@ -63,7 +74,10 @@ class FailFast(Participant):
 
 
 class FailFastAtEnd(Participant):
-    """Stops a schedule that `fails_fast` before its heal. Final reads could give its failure another name."""
+    """Stops a replayed schedule with `fails_fast` before its final heal, if it has failed.
+
+    Otherwise, the final reads could make the checkers classify the failure differently.
+    """
 
     @classmethod
     def is_needed(cls, session: Session) -> bool:

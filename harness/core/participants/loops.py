@@ -1,6 +1,7 @@
-"""Notices a member that finishes the same work again and again, and stays behind, as in a loop of snapshots.
+"""Detects a member that completes the same catch-up work again and again but stays behind, as in a loop of snapshots.
 
-Such a member may recover by chance. A long wait is no evidence, and neither is a line that only says that work goes on.
+Such a member may still recover by chance. Only repeated log lines about finished work count as evidence. A long wait
+does not, and neither does a line which only says that work is in progress.
 """
 
 import re
@@ -36,13 +37,16 @@ class _Stall:
     since_ns: int
     looked_ns: int
     before: Counter[str] | None = None
-    """The finished work when it was first counted."""
+    """How often each line about finished work was in the log when the lines were first counted."""
     repeated: tuple[str, int] = ("", 0)
     """The line that has been repeated most since then, and how often."""
 
 
 class LoopWatch:
-    """Follows one comparison of the members. No fault may be active, and clients must rest."""
+    """Watches for such loops during one comparison of the members.
+
+    No fault may be active, and clients must send nothing.
+    """
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -51,11 +55,14 @@ class LoopWatch:
 
     @property
     def is_counting(self) -> bool:
-        """Whether a member has finished some work without progress."""
+        """Whether a member has logged finished work although its position has not advanced."""
         return any(each.repeated[1] for each in self._stalls.values())
 
     async def note(self, answers: Mapping[str, Digest]) -> None:
-        """Takes the latest answers. Reads the log of a member for each second in which it stays at the same position."""
+        """Notes the latest digests.
+
+        While a member is behind and stays at the same position, reads its log once per second.
+        """
         world, recorder = self._session.world, self._session.recorder
         now_ns, ahead = world.now_ns(), max(each.position or 0 for each in answers.values())
         for node, said in answers.items():
@@ -64,7 +71,7 @@ class LoopWatch:
             stall = self._stalls.get(node)
             if stall is None or stall.position != said.position:
                 self._stalls[node] = _Stall(said.position, now_ns, now_ns)
-            elif stall.repeated[1] >= REPEATS_MIN:  # this answer is later than all of these lines
+            elif stall.repeated[1] >= REPEATS_MIN:  # it is still behind after logging all these lines
                 loop = Loop(*stall.repeated, stall.position, ahead, (now_ns - stall.since_ns) / 1e9)
                 recorder.observe(LOOP, msgspec.to_builtins(loop), node=node)
                 self._has_found = True
@@ -74,7 +81,10 @@ class LoopWatch:
                 stall.repeated = next(iter((work - stall.before).most_common(1)), stall.repeated)
 
     async def _count_work(self, node: str) -> Counter[str]:
-        """Counts the lines of finished work. They keep their numbers, because other numbers show progress."""
+        """Counts each log line of a node that reports finished work.
+
+        Removes timestamps but keeps other numbers, because lines with different numbers show progress.
+        """
         await self._session.world.copy_logs()
         output, declared = self._session.world.output(node), Declared.of(self._session.test)
         lines = (line for log in (output, *output.files.values()) for line in log.text.splitlines())

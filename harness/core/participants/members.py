@@ -1,6 +1,7 @@
-"""Ends a run with a write that needs each member, because a majority can hide one that no longer works.
+"""Ends a run with writes that cannot succeed without each member, because a working majority can hide a broken member.
 
-The others are paused in turn. A restart would repair what is wrong only in memory. checkers/health/members.py judges this.
+Different minorities are paused in turn, so that each write needs all the remaining nodes. Nodes are paused and not
+killed, because a restart would repair state that is wrong only in memory. checkers/health/members.py judges the writes.
 """
 
 from contextlib import closing
@@ -74,7 +75,8 @@ class MemberProof(Participant):
         """Writes through each node in turn. Returns the last error if all still fail after the time for a failover."""
         cluster, world = self.session.cluster, self.session.world
         limits_ns = (cluster.patience.find_limit_ns(cluster.test.recovery_ns, e) for e in (CLUSTER, *nodes))
-        end_ns, error = world.now_ns() + min(limits_ns), ""  # the write needs each of them
+        # Use the shortest limit, because the write needs all these nodes.
+        end_ns, error = world.now_ns() + min(limits_ns), ""
         while True:
             is_last = world.now_ns() > end_ns
             for node, operations in product(nodes, list_canary_operations(cluster)):

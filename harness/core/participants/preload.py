@@ -76,13 +76,15 @@ async def read_preloaded(session: Session) -> None:
     sample = sorted(random.Random(session.test.seed).sample(range(count), min(count, SAMPLE_MAX)))
     absent = await world.absent()
     present = [node for node in world.nodes if node not in absent]
-    # A reader stays on its node. Any other client follows the leader, if the database's clients do so.
+    # A client named as a reader stays on its node. Any other client follows the leader, if the database's clients do
+    # so.
     has_all = session.cluster.clients_use_every_node or Replication.of(session.database).replicas_agree
     readers = {node: f"{READER}-{node}" for node in present if has_all}
     readers = readers or dict.fromkeys(present[:1], "preload")
 
     async def read(node: str) -> None:
-        # Wrong answers are repeated too while others still improve, because a node may be catching up.
+        # Reads with wrong answers are retried as long as other reads still make progress, because a node may be
+        # catching up.
         with closing(_open(session, readers[node], node)) as client:
             results = await perform_all(
                 world,

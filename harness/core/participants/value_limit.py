@@ -1,10 +1,12 @@
 """Finds out how large a value the database and its client can take, unless the user has declared it.
 
-The trial has a cluster of its own, which is then thrown away (execution.py). So it does no harm if an oversized value kills a
-server, or blocks its log. Its operations are those of the workload, and no checker judges them.
+The *trial* writes values of growing size. It runs on a separate cluster, which is then thrown away (execution.py). So
+it does no harm if an oversized value kills a server, or blocks its log. It uses the operations of the workload, and no
+checker judges them.
 
-A refusal or a crash marks the limit. So does a value that is cut short, because the client may have cut it, but sunder warns.
-Changed bytes are no limit: the run then gets values of that size, so that its checkers can report them.
+The limit is reached when a write is refused or a node crashes. A truncated value also counts as the limit, because the
+client may have truncated it, but sunder warns about it. A value with changed bytes does not count as a limit: the run
+then uses values of that size, so that its checkers can report the corruption.
 """
 
 from collections.abc import Iterator
@@ -30,11 +32,14 @@ SIZES = tuple(1 << power for power in range(11, 19))
 """The sizes of the trial, from 2 KB to 256 KB. Larger values would make each run expensive."""
 
 MARGIN = 3
-"""A run stays this many times below the largest size that has passed, because a request may carry two values and a key."""
+"""A run's values are smaller by this factor than the largest size that has passed, because a request may carry two values and a key."""
 
 
 class ValueLimit(Participant):
-    """Records the limit of a run with large values. In the trial, it records each limit that has passed, and ends the run."""
+    """Records the size limit of a run with large values.
+
+    If the limit is not known yet, this run is the trial: it records the limit for each size that passes, and then ends.
+    """
 
     @classmethod
     def is_needed(cls, session: Session) -> bool:
@@ -74,9 +79,9 @@ class _Trial:
     def __init__(self, session: Session, workload: Workload, size: int) -> None:
         self._session, self._workload, self._size = session, workload, size
         self._numbers = (n for n in count(FIRST + size) if len(str(large_values.pad(n, size))) == size)
-        """The numbers that are written with the full size."""
+        """Yields the numbers whose padded values have the full size."""
         self.damage = ""
-        """How an acknowledged value has come back, if it was damaged."""
+        """Describes the damage, if an acknowledged value was read back damaged."""
 
     async def find_problem(self) -> str:
         """Returns "" if each value was accepted within an election timeout, came back intact, and left all nodes running."""

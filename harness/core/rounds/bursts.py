@@ -1,4 +1,7 @@
-"""The generator of dense rounds. It sends the workload's operations when a `DenseRound` wants them, and where."""
+"""The generator of dense rounds.
+
+It sends the workload's operations at the times and to the nodes that `DenseRound` asks for.
+"""
 
 from collections import deque
 from collections.abc import Collection, Iterable, Sequence
@@ -25,13 +28,19 @@ from sunder.workloads.several import parts_of
 Mix = Literal["all", "reads", "writes"]
 MIXES: tuple[Mix, ...] = ("all", "reads", "writes", "writes")
 SKIPS_MAX = 4
-"""Reads and writes take different paths, so many bursts have only one kind. A write skips at most so many reads."""
+"""Reads and writes take different code paths, so many bursts have only one of the two kinds.
+
+To find a write, the generator skips at most SKIPS_MAX reads.
+"""
 
 SLOWER_EVERY = 6
-"""After this many requests, the pauses of the steady flow grow by their first length, up to the election timeout."""
+"""Each time the steady flow has sent this many requests, its mean pause grows by its initial length.
+
+It stops growing at the election timeout.
+"""
 
 USUAL_CLIENTS = 3
-"""A request goes to one of a node's first so many free clients, because each further one costs a connection or a process."""
+"""A request goes to one of the first USUAL_CLIENTS free clients of a node, because each further client costs a connection or a process."""
 
 POLL_GAP_NS = MS
 """The time between the first two polls."""
@@ -46,7 +55,7 @@ class Request(NamedTuple):
     """By default, the workload's next operation."""
     mix: Mix = "all"
     polls_since_ns: int = NEVER
-    """The request is left out if its node has served one that began after this time."""
+    """Set for a poll: the request is dropped if its node has already served a request that began after this time."""
 
 
 class Bursts:
@@ -80,7 +89,10 @@ class Bursts:
         self._requests = deque(sorted([*self._requests, *requests], key=lambda each: each.due_ns))
 
     def poll(self, node: str, span_ns: int) -> None:
-        """Asks a node for the latest write with gaps that double, until it answers or the time is over."""
+        """Polls a node with reads of the most recently written key.
+
+        The pauses between them double, until the node answers or `span_ns` has passed.
+        """
         now_ns, times = self._now_ns(), [0]
         while times[-1] < span_ns:
             times.append(max(POLL_GAP_NS, 2 * times[-1]))
@@ -105,7 +117,7 @@ class Bursts:
 
     @property
     def has_requests(self) -> bool:
-        """Whether a burst goes on."""
+        """Whether requests of a burst are still waiting to be sent. Polls do not count."""
         return any(each.polls_since_ns == NEVER for each in self._requests)
 
     def op(self, ctx: Context) -> Step | None:
@@ -137,7 +149,10 @@ class Bursts:
     def _send(
         self, ctx: Context, nodes: Collection[str], ask: Ask | None, mix: Mix, *, keeps_one_free: bool
     ) -> Ask | None:
-        """Gives an operation to a free client of these nodes. The reads around a heal need one, so others keep it free."""
+        """Gives an operation to a free client of one of these nodes. Returns None if there is no such client.
+
+        With `keeps_one_free`, a node with more than two clients keeps one of them idle, for the reads around a heal.
+        """
         names, clients, free = self._session.world.nodes, self._session.test.concurrency, 0
         is_dead = self._session.nemesis.effects.is_dead  # a refused connection costs much, and tests nothing
         for first in (at for at, name in enumerate(names) if name in nodes and not is_dead(name)):
@@ -172,12 +187,12 @@ class Bursts:
         return ask
 
     def list_present(self) -> Sequence[str]:
-        """Returns the nodes that are not away, or else all."""
+        """Returns the nodes that no fault has taken away (`list_away`), or all nodes if none is left."""
         nodes, away = self._session.world.nodes, self._session.nemesis.effects.list_away()
         return [node for node in nodes if node not in away] or nodes
 
     def _is_silent(self, node: str, now_ns: int) -> bool:
-        """Whether a node owes the answer to a request of the last half election timeout."""
+        """Whether a node has not yet answered a request that was sent to it within the last half election timeout."""
         since_ns = now_ns - self._session.test.election_ns // 2
         running = self._session.recorder.list_running()
         return any(op.node == node and op.time > since_ns for op in running)

@@ -65,7 +65,7 @@ class Clients:
         await self.work(wait_until(lambda _: False, end_ns))
 
     async def work_while(self, goes_on: Callable[[], bool]) -> None:
-        """Works at most for `patience_ns`."""
+        """Lets the clients work while `goes_on` returns true, but at most for `patience_ns`."""
         await self.work(wait_until(lambda _: not goes_on(), self._now_ns() + self.patience_ns))
 
     async def work_during(self, other: Awaitable[T]) -> T:
@@ -77,7 +77,10 @@ class Clients:
             task.cancel()
 
     async def await_service(self) -> bool:
-        """Works until the clients are served, and moves the remaining faults behind that. False if they are not served."""
+        """Lets the clients work until the cluster serves them, and postpones the remaining faults until then.
+
+        Returns False if there is still no service after `patience_ns`.
+        """
         watch, plan = ServiceWatch(self._session), self._session.nemesis.plan
         await self.work_while(lambda: not watch.is_served())
         if plan.remaining:

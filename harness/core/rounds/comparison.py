@@ -1,8 +1,8 @@
 """Compares the replicas after a round, until all of them agree.
 
-`KeyComparison` reads keys through every node. At the end of a run, it also gives late writes the time to arrive, so that the
-final reads do not report them as lost. The answers may be stale, so they are no reads of clients in the history.
-`InspectedComparison` asks a database that shows its replicas.
+`KeyComparison` reads keys through every node. At the end of a run, it also gives late writes the time to arrive, so
+that the final reads do not report them as lost. Its answers may be stale, so the history does not record them as client
+reads. `InspectedComparison` is for a database whose inspector can compare the replicas directly.
 """
 
 import asyncio

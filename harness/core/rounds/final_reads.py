@@ -41,7 +41,9 @@ async def _read_through_every_node(session: Session, keys: Sequence[str]) -> lis
     refusing = {*filter(session.cluster.formation.refuses_by_design, present)}
     unread = await asyncio.gather(*(read(node, keys, is_brief=node in refusing) for node in present))
     left = dict(zip(present, unread, strict=True))
-    if any(len(left[node]) < len(keys) for node in refusing):  # followers do serve, so the others may be slow
+    # If some of the nodes that should refuse reads have served one after all, the others may just be slow. Try them
+    # again with the full time limit.
+    if any(len(left[node]) < len(keys) for node in refusing):
         left |= {node: await read(node, left[node]) for node in sorted(refusing) if left[node]}
     failed = {key for own in left.values() for key in own}
     return [key for key in keys if key in failed or not present]

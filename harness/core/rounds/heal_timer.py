@@ -1,8 +1,8 @@
 """Times the convergence from each heal, while clients go on. checkers/health/agreement.py says what the times mean.
 
-The timer follows a heal until every replica has the writes that were acknowledged before it, or until the next fault
-begins. It works in the background, and the run waits for it only if the convergence time has a limit. So it does not
-change the course of other simulated runs.
+The timer follows a heal until every replica has the writes that were acknowledged before the heal, or until the next
+fault begins. It works in the background, and the run waits for it only if the convergence time has a limit. So without
+a limit, it does not change the course of a simulated run.
 """
 
 import asyncio
@@ -41,19 +41,22 @@ class _Heal:
     cut_ns: int = NEVER
     """When the next fault began."""
     was_awaited: bool = False
-    """Whether the run has waited for the replicas, and has given up."""
+    """Whether the run has waited for the replicas to agree, and has given up."""
     backlog: Backlog | None = None
 
 
 class HealTimer:
-    """Does nothing unless the inspector can follow writes. `find_round` returns the number of the present round."""
+    """Measures the convergence time after each heal. Does nothing unless the inspector can follow writes.
+
+    `find_round` returns the number of the current round.
+    """
 
     def __init__(self, session: Session, find_round: Callable[[], int]) -> None:
         self._session, self._world, self._find_round = session, session.world, find_round
         self._limit_seconds = session.test.convergence_max_seconds
         self._writes = Writes()
         self._heals = deque[_Heal]()
-        """The heals that have not been recorded yet. All but the last one are cut short."""
+        """The heals that have not been recorded yet. All but the last one were interrupted by a later fault or heal."""
         self._healed_ns = self._faulted_ns = -1
         self._lost_ns: int | None = None
         """When the latest fault began that may have destroyed copies. None if the replicas have agreed since."""
@@ -66,7 +69,7 @@ class HealTimer:
 
     @property
     def is_in_use(self) -> bool:
-        """Whether it times the latest heal."""
+        """Whether it is measuring, or has measured, a heal that came after the latest fault."""
         return self._healed_ns >= max(0, self._faulted_ns)
 
     def _note_fault(self, harm: Harm) -> None:
@@ -96,14 +99,15 @@ class HealTimer:
             self._pause.cancel()
 
     async def end_round(self, *, gave_up: bool) -> str:
-        """Waits for the replicas if their time has a limit. Returns what they still lack after that, or "".
+        """Waits for the replicas if the convergence time has a limit. Returns a description of a write that a replica
+        still lacks after that, or "".
 
         `gave_up` says that the run has already waited in vain for equal replicas.
         """
         self._end_pause()
         if (
             self._faulted_ns >= 0 and not self.is_in_use
-        ):  # no time began, for example because a heal has failed
+        ):  # no measurement has begun, for example because a heal has failed
             self._record(_Heal(self._find_round(), self._world.now_ns(), was_awaited=True))
         if self._limit_seconds and self._heals:
             allowed_ns = max(self._session.test.recovery_ns, self._limit_seconds * LIMIT_FACTOR * 1e9)
@@ -170,7 +174,7 @@ class HealTimer:
 
 
 def _measure(heal: _Heal, now_ns: int) -> RoundTime:
-    """Returns the time of a heal, as far as it is known."""
+    """Returns the convergence time of a heal, as far as it is known."""
     backlog = heal.backlog
     unmeasured = RoundTime(
         round=heal.round,

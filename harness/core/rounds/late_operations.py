@@ -46,7 +46,7 @@ async def perform_every_kind(session: Session) -> list[str]:
         return []
     has_new_key = overwrites and await _can_use_new_key(session)
     if overwrites and not has_new_key:
-        await audit(session, workload.keys(options))  # before a write hides a loss
+        await audit(session, workload.keys(options))  # read the keys first, because a write could hide a loss
     if is_direct:  # the client may lack the methods that its own `load` never chooses
         offered = {f for f, count in session.recorder.served.items() if count}
         sample = islice(sequence(generator, session.draw), OPERATIONS_MAX)
@@ -77,7 +77,8 @@ async def perform_every_kind(session: Session) -> list[str]:
                 await world.sleep(RETRY_NS)
     if not missing:
         patience.note_service(CLUSTER)
-    elif world.now_ns() > end_ns:  # the nodes that serve reads show that at once
+    # Stop waiting for all nodes: any node that serves reads will show that at once.
+    elif world.now_ns() > end_ns:
         patience.give_up(began_ns, *world.nodes)
     return [*dict.fromkeys(used)]
 
@@ -85,6 +86,7 @@ async def perform_every_kind(session: Session) -> list[str]:
 async def _can_use_new_key(session: Session) -> bool:
     if session.keys.are_fixed:
         return False
-    # Keys that retire have proved it. An inspector would find the keys of a proof, and the history would not explain them.
+    # If this run retires keys, `NewKeyProof` has already shown that new keys work. A database with an inspector is not
+    # tested, because the inspector would find the test's keys, which the history does not explain.
     is_known = session.keys.lifetime is not None or not Replication.of(session.database).read_every_node
     return is_known or not await explain_unusable_keys(session)

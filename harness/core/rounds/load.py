@@ -31,7 +31,7 @@ class Load:
         self._interpreter = self._clients.interpreter
         self.round = choose_round(session)(session, self._clients)
         self.stopped_ns = 0
-        """When the clients last began to rest."""
+        """When the clients last stopped sending operations."""
         _, self._seed_until_seconds = next(session.seeds)
         self._leader_watch: Any = None
         """The task that tracks the leader, so that faults can aim at it."""
@@ -68,7 +68,10 @@ class Load:
         return must_settle and not self._interpreter.is_stopped
 
     async def beside(self, checks: Awaitable[T]) -> T:
-        """Returns the result of the checks after a round. In a soak, which is a very long run, the clients go on meanwhile."""
+        """Awaits the checks after a round, and returns their result.
+
+        In a soak, which is a very long run, the clients keep working meanwhile.
+        """
         return await (self._clients.work_during(checks) if self._session.is_soak else checks)
 
     def end_early(self, reason: str) -> bool:

@@ -1,7 +1,8 @@
-"""Tests whether the user's client can use new keys, and keeps them apart.
+"""Tests whether the user's client can use new keys, and does not confuse them with each other.
 
-For example, `set_up` may have created a row for each key, and writes of other keys may do nothing. Or the client takes
-a number from the key, so that `k3-w17` is the same row as `k3`. The history has none of these operations.
+For example, `set_up` may have created a row for each key, so that writes to other keys do nothing. Or the client may
+parse a number out of the key, so that `k3-w17` is the same row as `k3`. These test operations are not recorded in the
+history.
 """
 
 from contextlib import closing
@@ -19,13 +20,13 @@ from sunder.history.op import READER
 from sunder.workloads.keys import answer_of, find_written_key
 
 SUFFIX = "999999-w999999999"
-"""No run has such a key, even if the client uses only its first or its last number."""
+"""The suffix of the test keys. No run uses such a key, even if the client looks only at its first or its last number."""
 
 SIMILAR = ("999999-w9999999999", "999998-w999999999", "9999999-w99999999")
-"""The suffixes of keys that a client may confuse with it: another generation, another key, and the same digits."""
+"""The suffixes of keys that a client may confuse with SUFFIX: another generation, another key, and the same digits."""
 
 FIRST = 2_000_000_000
-"""The number of the first operation. No client writes the same values."""
+"""The number of the first operation. It is so high that no other client writes the same values."""
 
 OPERATIONS_MAX = 40
 WRITES = 3
@@ -34,7 +35,8 @@ PATIENCE_NS = 5 * SECOND
 
 
 async def explain_unusable_keys(session: Session) -> str:
-    """Writes new keys as the workload does. Returns "" as soon as a read shows a write, and similar keys do not.
+    """Writes new keys as the workload does, and returns why they cannot be used. Returns "" as soon as a read shows one of
+    the writes, and reads of similar keys do not.
 
     Raises UsageError if a write has changed a key of the workload, because no checker could explain this value.
     """

@@ -70,14 +70,15 @@ async def audit(
     patience_seconds: float = 0,
     goes_on: Callable[[], bool] = lambda: True,
 ) -> list[Any]:
-    """Reads each key as a client would, through one of the nodes. Checkers judge the answers. Returns the keys that are left.
+    """Reads each key as a client would, through one of the nodes. Checkers judge the answers. Returns the keys that could
+    not be read.
 
     By default, uses all nodes, and begins at the one that has answered last.
     """
     nodes, answered = nodes or session.world.nodes, session.recorder.answered
     first = nodes.index(answered) if answered in nodes else 0
-    # Each reader begins at another node, because a single node may have lost old data. Each connection is a session of
-    # its own, because it may see older data than the one before it.
+    # Each reader begins at a different node, because a single node may have lost old data. Each connection is recorded
+    # as a separate process, because it may see older data than the previous connection did.
     clients = [
         session.open_client(lambda: f"{AUDITOR}{next(session.auditors)}", begin_at(nodes, first + reader))
         for reader in range(count_readers(session, len(keys)))

@@ -20,7 +20,7 @@ from sunder.history.journal import read_journal
 from sunder.workloads.pass_through import PassThrough
 
 RETIRED_KEYS_MAX = 600
-"""This many retired keys are compared too, if the run no longer knows all of them."""
+"""At most this many retired keys are compared too, if the run no longer knows all of its keys."""
 
 
 async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, list[str]]:
@@ -55,7 +55,11 @@ async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, li
 
 
 def _choose_keys(part: Session, *, must_agree: bool) -> list[str]:
-    """Returns the keys to compare. A few will do if that only measures the time, and the final reads need not wait."""
+    """Returns the keys to compare.
+
+    A few are enough if the comparison only measures the convergence time, and the final reads do not have to wait for
+    the replicas.
+    """
     keys = [*dict.fromkeys([*part.list_final_keys(), *part.keys.list_retired()[:RETIRED_KEYS_MAX]])]
     guarantees = Checks.of(part.database).guarantees_by_checker(part.workload)
     needs_all = must_agree or part.test.pace.is_thorough or guarantees.get("linearizability") is not True
@@ -123,6 +127,10 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
 
 
 async def _use_workloads(session: Session) -> dict[str, list[str]]:
-    """The operations of a user's model may overwrite anything, so they follow the final reads instead."""
+    """Performs every kind of operation of each workload, and returns the keys that were used, by workload.
+
+    Skips workloads with a user's model. Their operations may overwrite anything, so they run after the final reads
+    instead.
+    """
     parts = (part for part in session.parts() if not part.workload.has_model)
     return {part.workload.name: await perform_every_kind(part) for part in parts}

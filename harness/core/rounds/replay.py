@@ -12,7 +12,10 @@ from sunder.nemeses.schedule import TimedFault, TimedOp, follow_schedule
 
 
 class ReplayRound(Round):
-    """Clients send nothing of their own. The recorded times include the original run's waits for service."""
+    """Clients send only the recorded operations.
+
+    It does not wait for service, because the recorded times already include the waits of the original run.
+    """
 
     def __init__(self, session: Session, clients: Clients) -> None:
         super().__init__(session, clients)
@@ -21,7 +24,7 @@ class ReplayRound(Round):
         self._ops = sorted(self._schedule.ops, key=_sort_key)
         """The operations that have not begun."""
         self._asking: Any = None
-        """The task that repeats the questions for the leader."""
+        """The task that asks the nodes who the leader is, at the times at which the original run did."""
 
     async def start(self) -> None:
         if self._schedule.leader_questions:
@@ -50,8 +53,8 @@ class ReplayRound(Round):
         ops, self._ops = self._ops[:count], self._ops[count:]
         end_ns = settle.time if settle else self._schedule.end
         if self.number > 1:
-            # The recorded times include the examinations, so drop the lag that the last one has added to the plan.
-            # The round begins at its recorded time, or now if that has passed.
+            # The recorded times already include the checks between rounds, so drop the lag that the last check has
+            # added to the plan. The round begins at its recorded time, or now if that has passed.
             first_ns = min((each.time for each in (*ops[:1], *steps[:1])), default=end_ns)
             self.plan.align(planned_ns=first_ns, run_ns=max(first_ns, self.now_ns()))
         this_round = replace(self._schedule, ops=tuple(ops), faults=tuple(steps), end=end_ns)
@@ -62,7 +65,7 @@ class ReplayRound(Round):
         await self.clients.await_nemesis(rest=True)
 
     def end_plan(self) -> None:
-        """Faults behind the end of a schedule were cut off on purpose, so they are not recorded as left out."""
+        """Faults after the end of a schedule were cut off on purpose, so they are not recorded as left out."""
 
 
 def _sort_key(event: TimedOp | TimedFault) -> tuple[int, int]:

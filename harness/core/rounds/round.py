@@ -1,7 +1,8 @@
 """The interface of a round: when do clients send their requests, and when are the faults injected?
 
-There are three answers. `timetable.py` keeps a steady load, and planned times. `dense.py` sends bursts around each fault.
-`replay.py` repeats a schedule. `load.py` calls them, and does not know which one it has.
+There are three implementations. `timetable.py` keeps a steady load, and injects faults at planned times. `dense.py`
+sends bursts around each fault. `replay.py` repeats a schedule. `load.py` calls them, and does not know which one it
+has.
 """
 
 from abc import ABC, abstractmethod
@@ -17,7 +18,10 @@ from sunder.nemeses.schedule import LEADER_QUESTION
 
 
 class Round(ABC):
-    """One object runs the first half of all rounds of a run. For each, `Load` calls `await_service`, `inject` and `await_heals`."""
+    """Runs the first half of each round.
+
+    One object serves all rounds of a run. For each round, `Load` calls `await_service`, `inject` and `await_heals`.
+    """
 
     def __init__(self, session: Session, clients: Clients) -> None:
         self.session, self.clients = session, clients
@@ -46,7 +50,7 @@ class Round(ABC):
         """Returns when the last heal has completed, and the clients may rest."""
 
     def reseed(self, seed: int) -> None:  # noqa: B027
-        """Called when another seed takes over. It already decides the later operations."""
+        """Called when the run changes to its next seed. `session.draw` already uses the new seed for later operations."""
 
     def end_plan(self) -> None:
         """Called after the last round, unless the run has ended early."""

@@ -1,7 +1,8 @@
 """Sentinels: keys that are written once, shortly before a crash, and never changed again. The final reads ask for them.
 
-Without them, clients could overwrite all that a restart has lost before anybody reads it. A sentinel is an ordinary write
-of the workload under a new key. So the workload's checkers judge it, and it is replayed and shrunk like any other.
+Without them, clients could overwrite every value that a restart has lost before anything reads it. A sentinel is an
+ordinary write of the workload under a new key. So the workload's checkers judge it, and it is replayed and shrunk like
+any other operation.
 """
 
 from msgspec.structs import replace
@@ -18,10 +19,10 @@ from sunder.nemeses.target import nodes_in
 from sunder.workloads.keys import find_written_key
 
 ACKNOWLEDGED, ATTEMPTS_MAX = 2, 8
-"""Before each crash, clients write sentinels until so many are acknowledged, or so many were tried."""
+"""Before each crash, clients write sentinels until ACKNOWLEDGED of them are acknowledged, or ATTEMPTS_MAX were tried."""
 
 LEAD_OPERATIONS = 20
-"""They begin about this many operations before the crash is due."""
+"""The sentinels begin about this many operations before the crash is due."""
 
 
 def add_sentinels(session: Session, operations: Generator) -> Generator:
@@ -36,7 +37,7 @@ def add_sentinels(session: Session, operations: Generator) -> Generator:
 
 
 class _Sentinels:
-    """A generator that moves a few writes of another one to new keys."""
+    """A generator that wraps another one, and redirects a few of its writes to new keys."""
 
     def __init__(self, session: Session, operations: Generator) -> None:
         self._session, self._operations = session, operations
@@ -49,11 +50,18 @@ class _Sentinels:
         }
         self._count = 0
         self._crash: int | None = None
-        """The position in the plan of the crash that gets sentinels now. The first ones serve for any crash."""
+        """The position in the plan of the crash for which sentinels are being written.
+
+        While it is None, the run writes its first sentinels, which serve for any crash.
+        """
         self._tried, self._acknowledged = set[str](), set[str]()
         self._has_new_keys = _has_new_keys(session)
         self._reads_first = not self._has_new_keys or session.cluster.client.load is None
-        """The client's own `load` may choose too few reads, and ours must not hide that."""
+        """Whether writes are replaced by reads after all nodes were dead (`_read_first`).
+
+        This is off if the client has its own `load` and sentinels are possible: that load may choose too few reads, and
+        extra reads must not hide that.
+        """
 
     def op(self, ctx: Context) -> Step | None:
         if (step := self._operations.op(ctx)) is None:
@@ -85,7 +93,10 @@ class _Sentinels:
         return replace(ask, key=key)
 
     def _find_crash(self) -> int | None:
-        """Returns the position of a step that is about to put data at risk. One at a failpoint has begun, and waits."""
+        """Returns the position in the plan of a step that is about to put data at risk, or None.
+
+        Open steps count too, because a crash at a failpoint has already begun while it waits for the failpoint.
+        """
         nemesis, lead_ns = self._session.nemesis, LEAD_OPERATIONS * SECOND / self._session.test.rate
         plan = nemesis.plan
         for position in (*(each.position for each in nemesis.lanes.open.values()), plan.position):
@@ -95,13 +106,17 @@ class _Sentinels:
         return None
 
     def _is_risky(self, fault: Action) -> bool:
-        """Whether a fault ends so many nodes that the others need not have their data."""
+        """Whether a fault leaves at least half of the nodes dead or away, so that the others may not have all the data."""
         nemesis = self._session.nemesis
         gone = {*nodes_in(fault), *nemesis.effects.list_away()}
         return Harm.DOWN in nemesis.find_harm(fault) and 2 * len(gone) >= len(self._session.world.nodes)
 
     def _read_first(self, ask: Ask) -> Ask | None:
-        """Once all nodes were dead, clients only read until a read has succeeded. So the very last writes rest too."""
+        """Returns a read to send in place of this operation, or None.
+
+        After all nodes were dead at once, clients only read until one read has succeeded. So even the last writes
+        before the crash are read before they can be overwritten.
+        """
         part = self._parts[ask.f]
         read = part.recorder.latest_served.get(part.workload.final_f)
         if not self._reads_first or part.nemesis.effects.all_dead_ns <= (read.time if read else 0):

@@ -1,4 +1,4 @@
-"""Tells whether clients are served: before the faults of a round, and before the clients rest after them."""
+"""Checks whether the cluster serves clients: before the faults of a round, and again before the clients pause after them."""
 
 from sunder.checkers.health.availability import OK_SHARE_MIN
 from sunder.harness.core.session import Session
@@ -6,16 +6,23 @@ from sunder.history.generator import MS, NEVER, SECOND
 from sunder.nemeses.plan import SERVED_SHARE
 
 SERVED_MIN = 5
-"""The minimum number of operations that must succeed. At very low rates, those of two seconds suffice."""
+"""The minimum number of operations that must succeed. At very low rates, two seconds' worth of operations is enough."""
 
 SHARE_MIN, CATCH_UP_NS_MAX = 3 * OK_SHARE_MIN, 8 * SECOND
-"""After long outages, clients get up to this much time, until this share of all operations so far has succeeded."""
+"""After long outages, clients get up to CATCH_UP_NS_MAX of extra time without faults, until SHARE_MIN of all operations
+so far have succeeded.
+"""
 
 SLOW_NS = SECOND
-"""A database may be slower than the planned rate. So this long after the first success, the minimum suffices."""
+"""A database may be slower than the planned rate.
+
+So once this time has passed since the first success, SERVED_MIN operations are enough.
+"""
 
 OUTAGE_NS_MIN, OUTAGE_OPERATIONS = 100 * MS, 20
-"""A kind of operation is down if it has not succeeded for this time, and for the time of this many such operations."""
+"""A kind of operation counts as down if it has not succeeded for OUTAGE_NS_MIN, and also for as long as
+OUTAGE_OPERATIONS operations of this kind usually take.
+"""
 
 
 def find_patience_ns(session: Session) -> int:
@@ -25,7 +32,7 @@ def find_patience_ns(session: Session) -> int:
 
 
 class ServiceWatch:
-    """Watches the clients from now on."""
+    """Counts the operations that succeed after this object was created, to tell when the cluster serves clients."""
 
     def __init__(self, session: Session) -> None:
         self._recorder, self._now_ns, rate = session.recorder, session.world.now_ns, session.test.rate
@@ -39,7 +46,8 @@ class ServiceWatch:
         self._first_ns = NEVER
 
     def is_served(self) -> bool:
-        """Whether enough has succeeded. Reads alone do not count: each kind that clients send must get its share.
+        """Whether enough operations have succeeded. Reads alone are not enough: each kind of operation that clients send
+        must have its share of the successes.
 
         A client's own `load` may change the kinds, or send nothing between the faults.
         """

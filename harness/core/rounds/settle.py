@@ -1,7 +1,8 @@
 """The second half of a round: the cluster recovers from its faults, and sunder examines it.
 
-sunder asks the victims at once, because a node that has just come back is the most likely to give a stale answer. Meanwhile,
-it waits for service, and compares all members. Then it reads the keys of this round and some older ones.
+sunder reads from the victims of the faults at once, because a node that has just come back is the most likely to give a
+stale answer. Meanwhile, it waits for service, and compares all members. Then it reads the keys of this round and some
+older ones.
 """
 
 from sunder.harness.core.cluster.patience import CLUSTER
@@ -25,13 +26,13 @@ READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 """The most keys that are read after a round, and that are compared on all nodes."""
 
 QUICK_KEYS_MAX = 4
-"""Both limits in a run that is not thorough."""
+"""Replaces both limits in a run that is not thorough (`Pace.is_thorough`)."""
 
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
 
 SHORT_PATIENCE_NS = SECOND
-"""How long to wait for agreement that is not guaranteed, once it has failed to come."""
+"""How long to wait for agreement that the database does not guarantee, after an earlier round has waited for it in vain."""
 
 
 class Examiner:
@@ -60,8 +61,8 @@ class Examiner:
         began_ns = world.now_ns()
         problem = await start_exited_nodes(session, may_replace=self._load.round.has_more)
         stopwatch = self.start_stopwatch()  # times the convergence
-        # Each workload has its part of the session. None is read after the last round, because reads could repair
-        # what the examination at the end must see.
+        # Each workload has its own part of the session. No keys are read after the last round, because reads could
+        # repair damage that the final checks must see.
         parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
         keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
         comparison = self._choose_comparison(stopwatch)
@@ -98,7 +99,7 @@ class Examiner:
         return problem
 
     def start_stopwatch(self) -> Stopwatch:
-        """Returns a stopwatch for the present round. If the round has had one, the new one continues its time."""
+        """Returns a stopwatch for the current round. If the round already has one, resumes it."""
         load, earlier = self._load, self._stopwatch
         if earlier is not None and earlier.round == load.round.number:
             return earlier.resume()
@@ -106,7 +107,11 @@ class Examiner:
         return self._stopwatch
 
     def _find_patience_seconds(self, victim: str) -> float:
-        """A dense round ends right after its last heal. A victim that has not rejoined yet may still depose the leader."""
+        """Returns how long to retry the reads from a victim, so that it has time to rejoin the cluster.
+
+        A dense round ends right after its last heal, and a victim that has not rejoined yet may still depose the
+        leader.
+        """
         test, is_standby = self._session.test, self._session.cluster.formation.refuses_by_design(victim)
         return 0 if is_standby else test.pace.rejoin_elections * test.election_ns / SECOND
 
@@ -126,7 +131,8 @@ class Examiner:
         elif session.inspector.sees_differences:
             is_loaded = self._session.is_soak
             comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
-            if self._timer.is_in_use:  # it waits for the limit, which concerns only acknowledged writes
+            # The heal timer enforces the limit for the convergence time, which applies only to acknowledged writes.
+            if self._timer.is_in_use:
                 comparison.must_agree = Replication.of(session.database).converges
         comparison.patience_ns = self._patience_ns
         return comparison

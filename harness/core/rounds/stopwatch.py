@@ -1,4 +1,6 @@
-"""Times how long quiet replicas need to agree after a round. checkers/health/agreement.py says what the times mean."""
+"""Measures how long the replicas need to agree after a round, while clients send nothing. checkers/health/agreement.py
+says what the times mean.
+"""
 
 from typing import Self
 
@@ -9,11 +11,14 @@ from sunder.harness.core.session import Session
 from sunder.history.generator import MS
 
 MOMENT_NS = 250 * MS
-"""If clients went on for longer after the last heal, the time counts from their last operation."""
+"""If clients kept working for longer than this after the last heal, the time counts from when they stopped."""
 
 PAUSE_NS_MIN = 50 * MS
 PAUSE_SHARE = 0.04
-"""The pause between two passes over the replicas, as a share of the time so far. It decides how close the bounds are."""
+"""The pause between two passes over the replicas, as a share of the time so far.
+
+It sets the precision of the measurement.
+"""
 
 
 class Stopwatch:
@@ -31,7 +36,10 @@ class Stopwatch:
         self._is_resumed = False
 
     def resume(self) -> Self:
-        """Goes on with the same time, for a comparison of more data. That time counts only if this data differs."""
+        """Continues the same measurement for a comparison of more data.
+
+        The result is recorded only if replicas differ in this data.
+        """
         self._is_resumed, self._what = True, ""
         return self
 
@@ -51,7 +59,10 @@ class Stopwatch:
         self._lower_ns = max(self._lower_ns, seen_ns - max(self.began_ns, written_ns))
 
     def measure_agreement(self, agreed_ns: int, written_ns: int = 0) -> int:
-        """Returns how long some data took to agree. A write that hung until after the round starts the clock anew."""
+        """Returns how long some data took to agree.
+
+        If its last write was still in flight after the round, the time counts from the end of that write.
+        """
         is_late = written_ns > max(self._stopped_ns, self.began_ns)
         return max(0, agreed_ns - (written_ns if is_late else self.began_ns))
 

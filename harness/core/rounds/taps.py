@@ -1,7 +1,8 @@
 """Waits for the moments that only a world with a `Tap` can see: a message between nodes, and a port that opens.
 
-At some of them, a dense round polls a node: it asks for the latest write, again and again. That rule exists for nodes that
-serve before they have recovered (`serves-before-recovery`), or that have just won an election and still know too little.
+At some of these moments, a dense round polls a node: it reads the most recently written key again and again. This
+catches nodes that serve clients before they have recovered (`serves-before-recovery`), and nodes that have just won an
+election and do not have all writes yet.
 """
 
 import asyncio
@@ -19,7 +20,7 @@ from sunder.nemeses.rotation import CATCH_UP
 class Taps:
     """Polls nodes, and counts messages. Without a `Tap`, it never polls.
 
-    `wake` tells the interpreter that its generator has news.
+    `wake` makes the interpreter ask its generator again.
     """
 
     def __init__(self, session: Session, wake: Callable[[], None]) -> None:
@@ -36,7 +37,7 @@ class Taps:
         return task
 
     def poll_at_return(self, bursts: Bursts, nodes: Collection[str], step: int) -> None:
-        """Polls one of these nodes as soon as its port is open. The `step` identifies its random choice."""
+        """Polls one of these nodes as soon as its port is open. `step` is the key for the random choice of the node."""
 
         async def await_port(node: str) -> None:
             while not self._tap.listens(node):
@@ -48,7 +49,10 @@ class Taps:
             self._pollers.append(self._session.world.spawn(await_port(node), name="poll"))
 
     def poll_at_election(self, bursts: Bursts) -> None:
-        """Polls the next node that sends a message. If the leader is away, it has just begun an election."""
+        """Polls the next node that sends a message.
+
+        If the leader is away, that node has probably just begun an election.
+        """
 
         async def await_sender() -> None:
             election_ns = self._session.test.election_ns

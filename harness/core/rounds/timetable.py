@@ -23,7 +23,7 @@ from sunder.nemeses.schedule import Schedule, follow_schedule
 
 LATENESS_NS_MAX = 750 * MS
 LATENESS_SHARE = 0.15
-"""How late a fault may be before it delays the later ones: this share of the interval, but at most this time."""
+"""How late a fault may be before it delays the later ones: LATENESS_SHARE of the interval, but at most LATENESS_NS_MAX."""
 
 FAILOVERS = 2
 """The interval between faults grows to this many failover times, as far as the world's pacing allows."""
@@ -66,7 +66,10 @@ class TimetableRound(Round):
         return self.now_ns() < deadline_ns
 
     async def await_heals(self) -> None:
-        """An outage must end first too, or its length would be unknown."""
+        """Waits for the last heal.
+
+        Also keeps the clients working until any outage has ended, or its length would be unknown.
+        """
         clients, (_, settle) = self.clients, self.plan.next_round
         is_quiet = self._is_quiet
         await clients.await_nemesis(rest=is_quiet)
@@ -124,7 +127,10 @@ class TimetableRound(Round):
         return is_possible and settle is not None and settle.fault == Settle(quiet=True)
 
     async def _outlast_outage(self) -> None:
-        """Lets clients work while they are not served. With a limit for outages, they must also see the last heal."""
+        """Keeps the clients working until an outage is over.
+
+        If outages have a time limit, first heals all faults and waits for service.
+        """
         session, clients = self.session, self.clients
         if self.test.outage_max_seconds is not None and not clients.interpreter.is_nemesis_busy:
             await clients.work_during(session.nemesis.heal_all())

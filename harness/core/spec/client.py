@@ -248,7 +248,8 @@ def check_attributes(cls: type, base: type, own: Collection[str], elsewhere: Map
     """
     known = {name: f"did you mean `{name}`?" for name in dir(base) if name[0] != "_"}
     advice = known | {name: f"{instead}." for name, instead in elsewhere.items()}
-    # Short names are like too many others, such as `port` and `ports`. Without most of them, no node starts anyway.
+    # Do not check short names, because they resemble too many others, such as `port` and `ports`. If one of them is
+    # misspelt, usually no node starts anyway.
     distinct = [n for n in advice if (len(n) > 7 or "_" in n) and n != "replicas"]
     mixins = [each for each in cls.__mro__[1:] if each not in base.__mro__ and base not in each.__mro__]
     for name in sorted({name for each in (cls, *mixins) for name in vars(each)} - {*known}):
@@ -290,7 +291,7 @@ def has_method(client: type[Client], name: str) -> bool:
 
 
 def on_client(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Returns a hook that opens a client of a node, by default of the leader, and calls this method of it."""
+    """Returns a function that opens a client for a node, by default the leader, and calls `method` on that client."""
 
     def call(cluster: Any, node: Node | None = None) -> Any:
         return method(cluster.connect(node))
