@@ -51,7 +51,10 @@ class Stopped(KeyboardInterrupt):
 
 
 class LateMistake(UsageError):
-    """A mistake of the user has ended a run that had operations, but no anomaly. `result` is the verdict on them."""
+    """A mistake of the user has ended a run after operations had begun, and these show no anomaly.
+
+    `result` is the verdict on them.
+    """
 
     result: Result
 
@@ -84,7 +87,8 @@ def run(
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
     if recorded.has_failed_start and not _can_start(control := replace(test, is_control_start=True)):
-        # The crash is not to blame, so a run without it replaces this history. A written crash leaves only the error.
+        # The cluster does not start without the crash either, so the crash is not to blame. Replace this history with a
+        # run without the crash. If a script or a schedule has the crash, the new run only reports the failed start.
         if own_folder is not None:
             (own_folder / run_files.HISTORY).unlink(missing_ok=True)
         ordinary = replace(test, crashed_start=False)
@@ -110,7 +114,10 @@ def _can_start(control: Test) -> bool:
 
 
 def _try_large_values(test: Test) -> Test:
-    """Returns the test with the limit that a cluster without faults shows, or with 0 (participants/value_limit.py)."""
+    """Finds the size limit for large values on a cluster without faults (participants/value_limit.py).
+
+    Returns the test with that limit, or with 0 if no size has passed.
+    """
     display.detail(lambda: "trying large values")
     calm = replace(
         test, faults=(), script=None, schedule=None, crashed_start=False, jitter=False, reached=None
@@ -140,13 +147,16 @@ def _watch_rounds() -> Callable[[Progress], None]:
 
 @contextmanager
 def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | PrefixJudge | None]:
-    """If the run is judged while it lasts, starts its judge. One of windows raises Stopped after Ctrl-C."""
+    """Starts the judge of a run that is judged while it lasts, or yields None.
+
+    If the judge works in windows, Ctrl-C raises Stopped, which carries the verdict so far.
+    """
     if folder is None or not has_judge(test):
         yield None
         return
     path, is_simulated = folder / run_files.HISTORY, test.world.deterministic
     whole = None if is_judged_live(test) else PrefixJudge(path, () if test.schedule else test.go_on_after)
-    if whole and is_simulated:  # the time stands still while it works, so it disturbs no client
+    if whole and is_simulated:  # simulated time stands still while it works, so it disturbs no client
         yield whole
         return
     from sunder.harness.judging.judge_process import JudgeProcess
@@ -197,5 +207,8 @@ def _judge(test: Test, recorded: Recorded, live: JudgeProcess | PrefixJudge | No
 
 
 def _find_error(recorded: Recorded) -> HarnessError | None:
-    """Returns the first error of sunder. The history lacks it if the error kept sunder from writing it."""
+    """Returns the first harness error of the run.
+
+    It may be missing from the history, if it kept sunder from writing to it.
+    """
     return HarnessError(recorded.errors[0], recorded.is_partial) if recorded.errors else None

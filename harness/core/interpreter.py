@@ -188,10 +188,10 @@ async def perform_all(
 ) -> list[Op | None]:
     """Shares operations among clients. Returns the last completion of each, or None if it was never tried.
 
-    A client tries an operation on each of its nodes. If all fail, it rests, and goes on with the next operation. Later,
-    the failed ones are tried again, and so are those whose answer it does not accept. Clients give up at a failure that
-    comes `patience_seconds` after the last success, and after an error of the harness. Until the first success, the
-    patience counts from `since_ns`, or from now.
+    A client tries an operation on each of its nodes. If all fail, it pauses, and goes on with the next operation.
+    Later, the failed operations are tried again, and so are those whose answer `accepts` rejects. Clients give up at a
+    failure that comes `patience_seconds` after the last success, and after an error of the harness. Until the first
+    success, that time counts from `since_ns`, or from now.
     """
     results: list[Op | None] = [None] * len(asks)
     left, served_ns = dict.fromkeys(range(len(asks))), world.now_ns() if since_ns is None else since_ns

@@ -1,4 +1,8 @@
-"""The keys of a run: which ones clients have used, and which have retired. Everything that reads keys gets them here."""
+"""Tracks the keys of a run: which ones clients have used, and which have retired. All code that reads keys gets them here.
+
+In some runs, clients regularly move to a new *generation* of keys. The old keys then *retire*: no client writes them
+again, so a later read shows whether their last writes were lost.
+"""
 
 from __future__ import annotations
 
@@ -27,10 +31,15 @@ GENERATION_NS = 2 * SECOND
 """The length of a generation in a run that is judged while it lasts."""
 
 KEY_NS_MIN = SECOND // 10
-"""If later writes can hide a lost one, each key of such a generation is used only for this time, or for a few operations."""
+"""If later writes can hide a lost one, a run that is judged live uses each key only for this long, or for a few
+operations if those take longer.
+"""
 
 KEYS_MAX = 600
-"""Other runs use about this many keys, if only retired keys can show lost writes. All of them are read at the end."""
+"""A run that is not judged live uses about this many keys, if only retired keys can show lost writes.
+
+All of them are read at the end.
+"""
 
 OPERATIONS_PER_KEY_MIN = 4
 
@@ -46,7 +55,7 @@ LATEST_KEYS = 100
 """In a run that is judged live, this many of the latest retired keys count as those of the round."""
 
 OLDER_KEYS = 20
-"""After each round, this many keys are read that it has not written."""
+"""After each round, this many keys that the round has not written are read too."""
 
 ACKNOWLEDGED_KEYS = 8
 
@@ -103,7 +112,8 @@ class Keys:
     def __init__(self, test: Test, *, is_judged_live: bool) -> None:
         self._test, self._draw, self._is_judged_live = test, Draws(test.seed), is_judged_live
         self._reads = {part.final_f for part in parts_of(test.workload) if not part.has_transactions}
-        # A replay has the keys of its schedule. It needs the lifetime only to prove new keys, as its original did.
+        # A replay takes its keys from its schedule. It needs the lifetime only so that it tests new keys first, as the
+        # original run did.
         was_judged_live = test.schedule is not None and is_long(test)
         self.lifetime = choose_lifetime(
             test, lambda: self.disturbed_ns, is_judged_live=is_judged_live or was_judged_live
@@ -123,12 +133,15 @@ class Keys:
         self.wanted: list[Any] = []
         """Further keys for the final reads, because a judge or a comparison has doubts about them."""
         self.on_events: Callable[[Sequence[Op]], None] = lambda events: None
-        """Gets all events too."""
+        """A further listener that gets all events."""
         self._running: dict[Process, Op] = {}
         self._generations: dict[int, list[Any]] = {}
         """The keys of each generation that has not retired."""
         self._sample: list[tuple[bool, int, Any]] = []
-        """Retired keys as a heap. Those that were near a fault stay, and of the others those with high random numbers."""
+        """A sample of the retired keys, as a heap.
+
+        It prefers keys that retired soon after a fault, and is otherwise random.
+        """
 
     def fix(self) -> None:
         """Lets the run keep its first keys, because the client cannot use others."""
@@ -221,7 +234,7 @@ class Keys:
     def choose_for_round(self, workload: Workload, count: int, *, is_loaded: bool) -> list[Any]:
         """Returns at most `count` keys that nobody is writing: those of this round, and some older ones.
 
-        If the cluster `is_loaded`, clients go on, so only earlier generations are left alone.
+        If the cluster `is_loaded`, clients keep writing, so only keys of earlier generations are chosen.
         """
         writing = (op for op in self._running.values() if op.f not in self._reads)
         busy = {key for op in writing for key in list_keys(op)}
@@ -233,7 +246,8 @@ class Keys:
         latest = heapq.nlargest(
             min(count // 2, LATEST_KEYS), retired, key=lambda key: generation_of(key) or 0
         )
-        # A member may have missed any write of the round, so the newest ones must not crowd out the others.
+        # A member may have missed any write of the round, so the most recently retired keys must not crowd out the
+        # others.
         older = min(OLDER_KEYS, count // 4)
         own = [*self._shuffle(self.written_ns.keys() & free), *latest][: count - older]
         return [*own, *self._shuffle({*free, *retired} - {*own})[: min(OLDER_KEYS, count - len(own))]]

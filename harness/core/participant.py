@@ -1,4 +1,7 @@
-"""A participant takes part in some runs, besides the clients and the nemesis. The runner knows only this class."""
+"""A participant is an optional part of a run, such as a preload, besides the clients and the nemesis.
+
+The runner knows only this base class.
+"""
 
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
@@ -19,30 +22,30 @@ class Participant:
         return True
 
     async def set_up(self) -> None:
-        """The nodes serve requests, and no client has begun."""
+        """Called when the nodes serve requests, before any client has begun."""
 
     def running(self) -> AbstractAsyncContextManager[None]:
         """Returns a context that lasts for all rounds."""
         return nullcontext()
 
     async def after_round(self, number: int, *, is_loaded: bool) -> str:
-        """The nodes are back after a round that is not the last. Returns why the run cannot go on, or "".
+        """Called when the nodes are back after any round but the last. Returns why the run cannot go on, or "".
 
         Clients rest meanwhile, unless the cluster `is_loaded`.
         """
         return ""
 
     async def end_round(self) -> None:
-        """A round has been examined, and the next one may begin."""
+        """Called when a round has been examined, before the next one begins."""
 
     async def wind_down(self) -> None:
-        """The last fault has ended, and the nodes begin to recover."""
+        """Called when the last fault has ended, and the nodes begin to recover."""
 
     async def before_final_reads(self) -> None:
-        """The nodes have recovered. No final read has changed them yet."""
+        """Called when the nodes have recovered, before any final read could change their data."""
 
     async def finish(self) -> None:
-        """All final reads have ended."""
+        """Called when all final reads have ended."""
 
 
 class Participants(Participant):

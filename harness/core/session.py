@@ -69,7 +69,7 @@ class Session:
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this to end the run at once, without a heal. No further operation, fault or round begins."""
     auditors: Iterator[int] = field(default_factory=count)
-    """The numbers for the names of auditors."""
+    """The numbers for the names of auditors, which are sunder's own clients that read keys for the checkers."""
     late_clients: Iterator[int] = field(default_factory=lambda: count(1))
     """The same for the clients that work after the heal."""
     errors: list[str] = field(default_factory=list[str])
@@ -91,12 +91,12 @@ class Session:
 
     @property
     def has_windows(self) -> bool:
-        """Whether the judge gives the verdict, one window at a time."""
+        """Whether the verdict comes from the live judge, which judges the history one window at a time."""
         return bool(self.header.windows)
 
     @property
     def is_soak(self) -> bool:
-        """Whether the clients go on between the rounds."""
+        """Whether this is a soak: a long run whose clients keep working between the rounds."""
         return self.has_windows
 
     def parts(self) -> list[Session]:
@@ -176,7 +176,8 @@ class Session:
     async def repeating(self, *steps: Callable[[], Awaitable[bool]], pause_ns: int) -> AsyncGenerator[None]:
         """Repeats each step in a task of its own, with a pause whenever it returns False.
 
-        At the end, waits for the steps in progress, but for no pause. An error of a step stops the run, and is raised then.
+        At the end of the context, waits for the steps in progress, but not for those that are pausing. If a step raises
+        an error, the run is stopped, and the error is raised at the end of the context.
         """
 
         async def repeat(step: Callable[[], Awaitable[bool]]) -> None:
@@ -286,7 +287,10 @@ class Session:
                 self.alarms.finish(None)
 
     def _fail(self, problem: Exception) -> None:
-        """Records an error that ends the run. It puts later events in doubt, and all of them if it ends the set-up."""
+        """Records an error that ends the run.
+
+        Events after the error can no longer be trusted. If it came during the set-up, no event can.
+        """
         if problem not in self.fatal:
             self.errors.insert(len(self.fatal), text := describe_error(problem))
             self.fatal.append(problem)

@@ -59,7 +59,7 @@ async def _show_logs(cluster: RunningCluster) -> None:
         await cluster.world.copy_logs()
         for node in cluster.world.nodes:
             lines = [each for each in cluster.world.output(node).text.splitlines() if CONTROL not in each]
-            # A repeated complaint must not hide its cause.
+            # Show lines that differ only in their numbers once, so that a repeated message does not push out its cause.
             for line in [*{re.sub(r"\d+", "", each): each for each in lines}.values()][-LOG_LINES:]:
                 screen.note(f"{node} | {line[:300]}")
 

@@ -11,7 +11,7 @@ from sunder.history.op import Op, Process
 WRITES = ("put", "delete")
 
 REMEMBERED_NS = 60 * SECOND
-"""How long the time of an acknowledgement is remembered. Then the write counts as acknowledged before any heal."""
+"""How long the time of an acknowledgement is remembered. After that, the write counts as acknowledged before any heal."""
 
 REMEMBERED_MAX = 10_000
 """The most indefinite puts, and the most deleted keys, that are remembered. Older writes are no longer followed."""

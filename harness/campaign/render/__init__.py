@@ -1,4 +1,7 @@
-"""Writes what people and programs read about a campaign. None of it changes the verdict, so a full disk only gets a note."""
+"""Writes the page and the summaries of a campaign.
+
+They do not affect the verdict, so if the disk is full, sunder only prints a note.
+"""
 
 from __future__ import annotations
 
@@ -35,19 +38,25 @@ _note_once = cache(screen.note)
 
 
 def withdraw_results(folder: Path) -> None:
-    """Removes the results of the last campaign, so that they cannot be mistaken for those of the next. Its own page stays."""
+    """Removes the results of the last campaign, so that they cannot be mistaken for those of the next one.
+
+    Keeps that campaign's numbered page.
+    """
     for name in (SUMMARY, junit.FILE, exports.JSON, exports.METRICS):
         (folder / name).unlink(missing_ok=True)
     _replace(folder, {INDEX: page.render_preparing(folder, datetime.now(UTC))})
 
 
 def write_progress(plan: Plan, s: Summary, progress: str) -> None:
-    """Writes the page and all summaries of a running campaign. They stay true if it is killed."""
+    """Writes the page and all summaries of a running campaign. They are worded so that they stay true if it is killed."""
     _replace(s.folder, _render_summaries(s, _describe(plan, s)) | _render_pages(s, progress))
 
 
 def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
-    """Writes the page and all summaries, and calls the webhook. The `records` lack only the report of this command."""
+    """Writes the page and all summaries, and calls the webhook.
+
+    `records` is the whole log, except for this command's own report.
+    """
     now, before = s.report, next(reversed(list_reports(records)), None)
     earlier = before if before and before.campaign == now.campaign else None  # of the same campaign
     body = _describe(plan, s, earlier.entries if earlier else ())
@@ -87,7 +96,10 @@ def _render_pages(s: Summary, progress: str = "") -> dict[str, bytes | str]:
 
 
 def _replace(folder: Path, files: Mapping[str, bytes | str]) -> None:
-    """Writes files. If the disk is full, the old version goes first: a missing file is better than a stale one."""
+    """Writes files.
+
+    If the disk is full, deletes the old version and tries again, because a missing file is better than a stale one.
+    """
     for name, content in files.items():
         with _tolerating(folder):
             try:
@@ -98,7 +110,10 @@ def _replace(folder: Path, files: Mapping[str, bytes | str]) -> None:
 
 
 def _annotate(entry: Entry, s: Summary, green: Green) -> None:
-    """Writes into the example of an entry which failure it stands for, and what green runs lack. Also packs its capsule."""
+    """Adds to the folder of an entry's example run which failure it stands for, and what it has that valid runs lack.
+
+    Also packs its capsule.
+    """
     folder = s.folder / entry.example.folder
     with suppress(UsageError, Malformed):  # the run was deleted, or is incomplete
         saved, file = run_folder.read_run(folder), run_files.find_history(folder)

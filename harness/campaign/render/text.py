@@ -91,7 +91,10 @@ def _name_system(catches: Catches, s: Summary) -> str:
 
 
 def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
-    """Entries with one guilty commit are one bug. A run counts once."""
+    """Yields the counts for the headline, such as "2 new bugs".
+
+    Entries with the same guilty commit count as one bug, and each run counts once.
+    """
     bugs = {(each.trace and each.trace.commit) or each.id: each for each in entries if each.is_bug}
     if new := sum(each.is_new for each in bugs.values()):
         yield count(new, "new bug")
@@ -156,7 +159,10 @@ def noun(entry: Entry) -> str:
 
 
 def title(entry: Entry) -> str:
-    """Returns the short name of an entry, such as `Lost write after power-loss`. That of an alarm says where it was raised."""
+    """Returns the short name of an entry, such as `Lost write after power-loss`.
+
+    The name of an alarm says where it was raised.
+    """
     failure, words = entry.failure, message(entry).partition(": ")[0]
     is_about_one_run = len(words) > TITLE_MAX or re.search(r"\b[a-z]?\d", words)
     if is_about_one_run or not entry.is_failure:
@@ -255,7 +261,10 @@ def list_rare_lines(entry: Entry) -> list[tuple[str, list[Run]]]:
 
 
 def introduce_lines(entry: Entry) -> str:
-    """Says with what the rare lines were compared. Without enough green runs, only a decision can have made a variant."""
+    """Returns the words that introduce the rare log lines, and say which runs lack them.
+
+    Without enough valid runs, a variant can only come from a comparison with the runs of a muted or known entry.
+    """
     return (
         "No green run has:" if entry.green_jobs >= GREEN_JOBS_MIN else "The muted or known runs did not have:"
     )
@@ -273,7 +282,8 @@ def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
         return f"{bugs} --close", "close it"
     revision = entry.last_seen.revision if s.started.builds_commits else None
     before = f" --before {revision}" if revision and revision == commit_of(revision) else ""
-    # It answers for the worst failure that is not ignored.
+    # `sunder fixed` checks the worst failure of the run that is not ignored, so ignore those that are worse than this
+    # one.
     symptoms = [] if entry.example.small else [each.symptom for each, _ in entry.example.job.failures]
     worse = dict.fromkeys(takewhile(entry.failure.symptom.__ne__, symptoms))
     ignore = "".join(f" {shlex.quote(f'--ignore={each}')}" for each in worse)

@@ -56,7 +56,7 @@ class Maintenance(Fault):
 
 
 class Administrator:
-    """Runs at most one operation of each name at a time, as a careful person would."""
+    """Runs the maintenance operations. At most one operation of each name runs at a time, as with a careful operator."""
 
     def __init__(self, cluster: RunningCluster, recorder: Recorder) -> None:
         self._cluster = cluster
@@ -70,7 +70,7 @@ class Administrator:
         self._repeat_until_ns: dict[str, int] = {}
 
     def note_fault(self, *, is_active: bool) -> None:
-        """Says that a fault or a heal takes place now, and whether any fault is active afterwards."""
+        """Notes that a fault or a heal takes place now. `is_active` says whether any fault is active afterwards."""
         self._calm_ns = NEVER if is_active else self._world.now_ns() + AFTERMATH_NS
 
     def end_repeats(self) -> None:

@@ -100,7 +100,10 @@ def _without_progress(answer: Any) -> Any:
 
 
 def has_text_for_number(method: str, answer: Any, workload: Workload) -> bool:
-    """Whether the value of a counter or a balance is text that is no number. Only the database can have made it up."""
+    """Whether a counter or a balance was read as text that is not a number.
+
+    No client writes that, so the database must have produced it.
+    """
     found: Any = plain(answer) if isinstance(answer, str | bytes | dict) else None
     if method == "balances" and isinstance(found, dict):
         values = [*cast("dict[Any, Any]", found).values()]

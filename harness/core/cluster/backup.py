@@ -89,7 +89,7 @@ async def _write_canary(cluster: RunningCluster) -> tuple[Canary | None, Any, An
                         if empty.type != "ok" or (await canary.write(node)).type != "ok":
                             continue
                         for _ in range(5):  # reads may be stale
-                            # Read twice, because a read of a user's model may take the value away.
+                            # Read twice, because in a user's model a read may remove the value.
                             saved = await canary.read(node)
                             again = await canary.read(node) if saved.type == "ok" else saved
                             if again.type != "ok":

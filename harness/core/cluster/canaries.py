@@ -47,7 +47,7 @@ class Canary:
     def __init__(
         self, cluster: RunningCluster, operations: CanaryOperations, use: Use = "hooks", key: str = ""
     ) -> None:
-        """`use` says where its clients run. With a `key`, they use that of another canary."""
+        """`use` says where its clients run. With a `key`, it uses the key of an existing canary instead of a new one."""
         self.key = key or make_key(cluster)
         self._cluster, self._operations = cluster, operations
         self._use: Use = use

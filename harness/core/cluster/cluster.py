@@ -201,7 +201,7 @@ class RunningCluster(Cluster):
         if number is None:
             return connect()
         has_streams = find_workload(workload).watches and has_method(self.client, "stream")
-        # Faults on clients find the worker of a connection by the remainder of its number.
+        # Faults on clients find the worker of a connection as its number modulo the concurrency.
         for_streams = partial(connect, number=test.concurrency * len(workloads) + first + number)
         watcher = self.streams.get_watcher(number, node, for_streams) if has_streams else None
         return connect(number=first + number, watcher=watcher)
@@ -263,11 +263,11 @@ class RunningCluster(Cluster):
 
     @property
     def following(self) -> tuple[str, ...]:
-        """The nodes that name another node as their leader, so they have heard of it."""
+        """The nodes that name another node as their leader, which shows that they are in contact with it."""
         return tuple(sorted(node for node, leader in self._named.items() if leader != node))
 
     def follows(self, name: str) -> bool:
-        """Whether a node answers the question for the leader, and another node leads."""
+        """Whether a node is a follower: it answers in time when asked for the leader, and another node leads."""
         leader = self.leader
         return leader is not None and leader.name != name and name not in self._late
 

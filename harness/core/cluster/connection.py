@@ -222,7 +222,7 @@ class DriverConnection:
         return await _pass_compactions(advance, position, delivery)
 
     async def _pass_on(self, f: str, key: Any, value: Any) -> Any:
-        """Calls the client's own `perform`, which answers as the history does."""
+        """Calls the client's own `perform`, which returns the value of the completion as the history records it."""
         if self._suffix:
             raise UsageError(
                 "`perform` cannot use new keys on nodes with old data: write a method for each operation"
@@ -472,7 +472,11 @@ class DriverConnection:
 async def _pass_compactions(
     watch: Callable[[int], Awaitable[list[Any]]], position: int, delivery: Delivery
 ) -> list[Any]:
-    """Watches from a position on, or from the oldest one that the database still has. Notes this one in the delivery."""
+    """Watches from a position on.
+
+    If the database has compacted that position away, watches from the oldest one that it still has, and notes that
+    position in the delivery.
+    """
     for _ in range(COMPACTIONS_MAX):
         try:
             return await watch(max(position, delivery.compacted))

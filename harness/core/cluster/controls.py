@@ -1,6 +1,8 @@
-"""The positive controls that work in every world (history/controls.py). They run before the run's clock starts.
+"""The positive controls that work in every world (history/controls.py). A control sends a known signal through the
+clients, to prove that the test can see it. They run before the run's clock starts.
 
-A control that cannot be made, for example because the client has no use for new keys, proves nothing and stops nothing.
+If a control cannot be carried out, for example because the client cannot use new keys, it proves nothing, and it does
+not stop the run.
 """
 
 from __future__ import annotations
@@ -29,13 +31,16 @@ if TYPE_CHECKING:
 POLL_S = 0.05
 
 OWN_READ_S = 0.5
-"""If no reader sees a write for this long, its writer is asked. If that sees nothing either, the key is not usable."""
+"""If the reader does not see a write for this long, the writer reads it too.
+
+If the writer does not see it either, the key is not usable.
+"""
 
 REQUESTS_MIN, REQUESTS_MAX, BURST_S = 3, 8, 0.1
-"""A burst has as many requests as fit into this time."""
+"""A burst has as many requests as fit into BURST_S, within these limits."""
 
 VISITS = 3
-"""A mistake must show this often, because a driver may choose its nodes at random."""
+"""A client's mistake must show in this many visits in a row, because a driver may choose its nodes at random."""
 
 Counts = dict[str, Callers]
 
@@ -51,7 +56,7 @@ def are_wanted(cluster: RunningCluster) -> bool:
 
 
 def list_signals(cluster: RunningCluster) -> list[Signal]:
-    """Returns what the workloads offer in place of canaries."""
+    """Returns the signals of the workloads: operations that a workload offers for the controls in place of canaries."""
     test, checks, found = cluster.test, Checks.of(cluster.database), list[Signal | None]()
     for part in parts_of(test.workload):
         with suppress(ValueError):  # `sunder try` also starts a database that lacks a guarantee
@@ -62,7 +67,8 @@ def list_signals(cluster: RunningCluster) -> list[Signal]:
 async def prove_clients(cluster: RunningCluster) -> None:
     """Raises UsageError if a value does not pass from node to node, or from client to client.
 
-    A crash in a first start may be to blame if a node has not joined. That is a NodeProblem, like any failed start.
+    If a node has not joined after a crash in a first start, the crash may be to blame. That raises NodeProblem, like
+    any failed start.
     """
     formed, controls, test = cluster.formation.first, cluster.controls, cluster.test
     if formed is None or not are_wanted(cluster):
@@ -84,7 +90,8 @@ async def prove_clients(cluster: RunningCluster) -> None:
 async def _pass_value(cluster: RunningCluster) -> str:
     """Writes a value as a client of the load, and reads it as a final reader. Returns their node, or "".
 
-    Both are open at the same time. So if clients have processes, the value passes from one process to another.
+    The writer and the reader are open at the same time. So if clients run in processes of their own, the value passes
+    from one process to another.
     """
     for operations in (
         *(each.canary_operations for each in list_signals(cluster) if each.write),
@@ -104,7 +111,10 @@ async def _pass_value(cluster: RunningCluster) -> str:
 
 
 async def _write(writer: Canary, node: str) -> bool:
-    """Tries a second connection too, so that one bad connection does not leave out the control."""
+    """Writes the canary, and returns whether that succeeded.
+
+    Retries once on a new connection, so that one bad connection does not cause the control to be skipped.
+    """
     if (outcome := (await writer.write(node)).type) == "fail":
         writer.close()
         outcome = (await writer.write(node)).type
@@ -115,12 +125,16 @@ async def _await_value(
     cluster: RunningCluster, node: str, writer: Canary, reader: Canary, empty: object
 ) -> bool:
     async def shows(canary: Canary, seconds: float) -> bool | None:
-        """Returns None if the last read has failed."""
+        """Reads until the canary has a new value, for at most `seconds`.
+
+        Returns whether it did, or None if the last read has failed.
+        """
         end, reads = clock.time() + seconds, 0
         while (read := await canary.read(node)).type != "ok" or read.value == empty:
             if clock.time() >= end:
                 return False if read.type == "ok" else None
-            # An old connection may keep its snapshot, and a new one may need time to subscribe.
+            # Reconnect at doubling intervals: an old connection may keep its snapshot, but a new one may need time to
+            # subscribe.
             if (reads := reads + 1).bit_count() == 1:
                 reader.close()
             await asyncio.sleep(POLL_S)
@@ -152,7 +166,7 @@ class _Unmeasured(Exception):
 
 
 class _Visit(NamedTuple):
-    """What one new client has done."""
+    """The result of opening one new client for a node, and tracing where its reads arrive."""
 
     readers: frozenset[str]
     """The nodes at which all its reads have arrived."""
@@ -163,8 +177,9 @@ async def prove_connections(cluster: RunningCluster, count: CountCallers) -> Non
     """Proves that the reads of a client arrive at the node for which it was opened. Raises UsageError if they do not.
 
     The nodes' kernels count what arrives, so this works for drivers in any language, and with encryption. Reads that go
-    elsewhere are a mistake, unless the driver may have chosen that. Then the verdict says which nodes it has bypassed.
-    Other traffic to a node, such as a frequent health check, can hide a mistake. Reads over UDP prove nothing.
+    to another node are a mistake in the client, unless the driver may have chosen that node itself. In that case the
+    verdict says which nodes were bypassed. Other traffic to a node, such as a frequent health check, can hide a
+    mistake. Reads over UDP prove nothing.
     """
     formed, world = cluster.formation.first, cluster.world
     if not (formed and are_wanted(cluster) and world.nodes[1:]) or cluster.test.world.has_service:
@@ -193,7 +208,7 @@ async def prove_connections(cluster: RunningCluster, count: CountCallers) -> Non
     cluster.formation.first = replace(formed, bypassed=bypassed)
     cluster.controls.add("connections", (node for node in visits if node not in bypassed))
     if bypassed:
-        cluster.controls.passed.pop("replication", None)  # other nodes have answered for these
+        cluster.controls.passed.pop("replication", None)  # other nodes have answered for the bypassed ones
 
 
 @dataclass
@@ -229,7 +244,7 @@ class _ConnectionControl:
             if node in readers:
                 return _Visit(readers)
             own = {caller: n for caller, n in after.segments.items() if caller not in before.segments}
-            # A node that has got a word may have sent the driver elsewhere. It does so for writes too.
+            # If the node has received any data, it may have redirected the driver. It would then redirect writes too.
             if any(after.segments.values()) or after.accepted - before.accepted > len(own):
                 if self.may_write and await self._takes_writes(client, node, readers):
                     return _Visit(readers, f"sends its writes to {node}, but not its reads")
@@ -241,7 +256,10 @@ class _ConnectionControl:
         )
 
     async def _takes_writes(self, client: Canary, node: str, readers: frozenset[str]) -> bool:
-        """Whether the clients of this node and of a reader each write to their own. Then neither is a sole primary."""
+        """Whether writes arrive at this node when its client sends them, and likewise at one of the `readers`.
+
+        Then neither is the only primary, so the driver had no reason to send the reads elsewhere.
+        """
         write = self.operations.write
 
         async def arrive(client: Canary, node: str) -> bool:
@@ -279,12 +297,16 @@ class _ConnectionControl:
         )
 
     def _count_segments(self, node: str, before: Callers, now: Callers) -> int:
-        """Older connections belong to others, such as sunder's search for the leader, unless the driver has no new one."""
+        """Returns how many segments the node has received between two counts.
+
+        Counts only connections opened during this visit, because older ones belong to others, such as sunder's search
+        for the leader. If the driver has opened no new connection, counts all of them.
+        """
         new = now.segments.keys() - self._older.get(node, now).segments.keys()
         return sum(now.segments[each] - before.segments.get(each, 0) for each in new or now.segments)
 
     async def _count(self, nodes: Sequence[str]) -> Counts:
-        """Leaves out the open connections between nodes."""
+        """Returns the callers of each node, without the open connections from other nodes."""
         peers = {self.cluster.world.node(each).address for each in self.cluster.world.nodes}
         counts: Counts = {}
         for node, found in zip(nodes, await concurrently(map(self.count, nodes)), strict=True):

@@ -16,7 +16,10 @@ MISTAKES = (ImportError, NameError, AttributeError, TypeError)
 
 
 class _DirectInvoker:
-    """Unlike in a workload, `fail` means that the client has refused: a read without an answer is `info` too."""
+    """Sends an operation straight to the client.
+
+    Unlike in a workload, `fail` always means a definite refusal, so a read without an answer ends as `info`.
+    """
 
     def __init__(self, connection: DriverConnection) -> None:
         self._connection = connection
@@ -51,7 +54,8 @@ class DirectClient:
         self._client = OwnClient(worker, [""], lambda: "direct")
 
     async def perform(self, ask: Ask) -> Op:
-        """Returns the completion of one attempt. It has `meta.is_mistake` if wrong code makes it fail again and again.
+        """Returns the completion of one attempt. It has `meta.is_mistake` if a mistake in the client's code caused it to
+        fail, so that retrying is useless.
 
         Raises RuntimeError after an error of the harness, because no history would show it.
         """

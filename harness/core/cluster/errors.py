@@ -32,7 +32,7 @@ OF_NO_ANSWER = (
     "closed file",
     "end of data",
 )
-"""Parsers say this if a connection has ended before the answer."""
+"""Parts of the messages that parsers raise if a connection has closed before the whole answer arrived."""
 
 
 class Misclassified(UsageError):
@@ -42,8 +42,8 @@ class Misclassified(UsageError):
 def classify(problem: Exception, error: str, client: Client) -> ErrorClass:
     """Returns the class of an exception that the history records with the text `error`. Raises Misclassified.
 
-    The client decides, with two limits: it cannot change what sunder has observed, and it cannot hide a defect. A
-    driver's exception for "unavailable" may well report a corruption.
+    The client decides, with two limits: it cannot override a class that sunder has observed itself, and it cannot hide
+    a defect. For example, a driver's exception for "unavailable" may well report a corruption.
     """
     declared, default = _ask_client(problem, client), classify_text(error)
     for error_class in (declared, default):
@@ -72,8 +72,8 @@ def _ask_client(problem: Exception, client: Client) -> ErrorClass | None:
 def describe_unreadable(problem: BaseException, client: type[Client], method: str) -> str:
     """Returns the error for the history if the client's own code could not read an answer, and otherwise "".
 
-    For example, `int(None)` fails for a missing value. The read would count as failed, and the wrong answer would reach
-    no checker. An exception of a driver or of a `raise` is no such case.
+    For example, `int(None)` fails for a missing value. The read would then count as failed, and no checker would see
+    the wrong answer. Exceptions from a driver, or from an explicit `raise`, do not count.
     """
     if not isinstance(problem, DATA_ERRORS) or method in WITHOUT_DATA or _is_cut_off(problem):
         return ""

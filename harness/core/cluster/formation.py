@@ -49,7 +49,10 @@ REFUSAL_S = 2.0
 """A node that refuses reads for this long, and may do so by design, is a standby."""
 
 PROBE_S = 5.0
-"""How long to wait until the node that took a canary returns it. Otherwise, the client cannot use new keys."""
+"""How long to wait until the node that accepted the write of a canary returns it.
+
+If it does not, the client cannot use new keys.
+"""
 
 UNREACHED = (*UNSENT, "disconnected", "timeout")
 """The classes of the errors of requests that no node has answered."""
@@ -65,7 +68,10 @@ class _NoCanary(ClassifiedError):
 class Formation:
     cluster: RunningCluster
     first: Formed | None = None
-    """What showed before the run that the nodes share their data. None until then, or if clients do not test this."""
+    """The result of the proof, before the run, that the nodes share their data.
+
+    None until then, or if clients do not test this.
+    """
     was_unread: bool = False
     """Whether no node answered a read within FIRST_READ_S."""
     problem: str = ""
@@ -102,7 +108,11 @@ class Formation:
         self.cluster.served |= {*self.cluster.world.nodes} - {*mute}
 
     async def _list_exited(self, formed: Formed) -> tuple[str, ...]:
-        """A node that has exited may look like a standby, and without canaries nothing asks it."""
+        """Returns the nodes that have exited before the run.
+
+        This needs its own check, because such a node may look like a standby, and without canaries no request is sent
+        to it.
+        """
         nodes = self.cluster.world.nodes
         if len(nodes) == 1 or {*formed.saw} >= {*nodes}:
             return ()
@@ -110,7 +120,9 @@ class Formation:
         return tuple(node for node in nodes if absent.get(node) == EXITED and node not in formed.saw)
 
     def refuses_by_design(self, node: str) -> bool:
-        """Whether only one node served reads before the faults, and another node than this one leads now."""
+        """Whether this node is expected to refuse reads: only one node served reads before the faults, and this node
+        now follows another leader.
+        """
         first = self.first
         return bool(first and first.standbys and len(first.saw) == 1) and self.cluster.follows(node)
 
@@ -162,7 +174,7 @@ class Formation:
     async def _first_read(self) -> None:
         """Waits until a node answers a read, because the nodes of a new cluster may still be electing their leader.
 
-        Raises NodeProblem if none does after a crash in a first start, which may be the cause.
+        Raises NodeProblem if no node answers after a crash in a first start, because that crash may be the cause.
         """
         client, test = self.cluster.client, self.cluster.test
         if not hasattr(client, "read") or test.workload.has_model:
@@ -236,7 +248,7 @@ class Formation:
         return Formed(canary_error=why, unanswered=failed)
 
     async def prove_again(self) -> Formed | None:
-        """Like `prove`, but repeats it for a while if the nodes do less than before the faults.
+        """Like `prove`, but retries for a while if the result is worse than before the faults.
 
         Returns None if the first proof has failed or had no canaries.
         """
@@ -298,7 +310,7 @@ class Formation:
             await asyncio.sleep(POLL_S)
 
     async def _await_own(self, writer: str, canary: Canary, empty: Any) -> None:
-        """Raises _NoCanary if the node that took a canary does not return it, as after an UPDATE of a missing row."""
+        """Raises _NoCanary if the node that accepted the write of a canary does not return it, as after an UPDATE of a missing row."""
         with suppress(TimeoutError):
             async with asyncio.timeout(PROBE_S):
                 while await self._await(writer, canary, empty) != "saw":

@@ -1,8 +1,9 @@
-"""Lets a run wait only once for something that does not recover.
+"""Keeps a run from waiting again and again for a node or a cluster that does not recover.
 
-Many steps wait for service: the end of a round, the recovery, the final reads, and the last proofs. Each has its own limit.
-If one of them gives up, the later ones count its time too. They end when the database has had all the time that it declares.
-After a success, or a step of the nemesis, each wait has its full limit again.
+Many steps wait for service: the end of a round, the recovery, the final reads, and the last proofs. Each has its own
+time limit. If one of them gives up, its *subject* (a node, or the whole cluster) is *overdue*, and the later waits for
+it count the time already spent. They end when the database has had all the time that it declares. After a success, or a
+step of the nemesis, each wait has its full limit again.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ CLUSTER = ""
 
 
 class Patience:
-    """Knows what is overdue. The subject of a wait is `CLUSTER`, or a node that must serve reads."""
+    """Tracks which subjects are overdue. The subject of a wait is `CLUSTER`, or a node that must serve reads."""
 
     def __init__(self, cluster: RunningCluster) -> None:
         self._cluster = cluster
@@ -38,7 +39,8 @@ class Patience:
             return int(min(own_ns, test.short_wait_ns))
         if (since_ns := self.find_start_ns(*subjects)) is None:
             return int(own_ns)
-        # The times for reads and for the formation count from the recovery, which a slow restart puts off.
+        # The limits for reads and for forming the cluster count from the end of the recovery, which a slow restart
+        # delays.
         timing, recovered_ns = Timing.of(test.database), max(since_ns + test.recovery_ns, self._recovered_ns)
         serving_ns = recovered_ns + max(timing.last_read_seconds, timing.formation_seconds) * SECOND
         end_ns = max(serving_ns, since_ns + world.restart_ns)

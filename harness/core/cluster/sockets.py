@@ -1,7 +1,8 @@
 """Notes where clients connect to, because a client that ignores its node would test only one node, or another database.
 
-Python reports each connection of a driver that uses its module `socket`. Drivers in C stay unseen, and nothing is said
-about them. A client that answers from its own memory is noticed with every driver, because the kernel counts packets.
+Python reports each connection of a driver that uses the module `socket`. Connections of drivers in C are not seen, so
+nothing is reported about them. A client that answers from its own memory is noticed with any driver, because the kernel
+counts packets.
 """
 
 from __future__ import annotations
@@ -36,12 +37,18 @@ ASKING = (
     "send",
     "acquire",
 )
-"""The methods that must ask the database. Others may return what it has sent earlier, such as a message or an id."""
+"""The methods that must send a request to the database.
+
+Other methods may return something that the database has sent earlier, such as a message or an id.
+"""
 
 THREADS_MAX = 500
 
 MEMORY_NS = 5_000_000
-"""A slower answer may have come without packets, for example through `docker exec`."""
+"""Only an answer faster than this counts as coming from the client's memory.
+
+A slower one may have reached the database without packets, for example through `docker exec`.
+"""
 
 
 @dataclass
@@ -80,7 +87,10 @@ def _listen() -> None:
 
 
 def _forget_ended_threads() -> None:
-    """Keeps only what they have shown, because a long run opens a great many connections."""
+    """Drops the connections of threads that have ended, and keeps only their summary.
+
+    A long run opens too many connections to keep them all.
+    """
     ended = [thread for thread in [*_traffic.places] if not thread.is_alive()]
     _traffic.direct |= report()[0]
     for thread in ended:
@@ -143,7 +153,7 @@ def _count_packets() -> int:
 
 
 def _read_counters(name: str) -> str:
-    """Makes fewer system calls than `open`. In lockstep, each costs a ptrace stop."""
+    """Reads a file in /proc/net with fewer system calls than `open` makes. In lockstep, each call costs a ptrace stop."""
     fd = os.open(f"/proc/net/{name}", os.O_RDONLY)
     try:
         return os.read(fd, 1 << 16).decode()

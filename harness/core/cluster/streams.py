@@ -101,7 +101,8 @@ class Watcher:
 def _move_changes(waiting: list[Any], delivery: Delivery) -> None:
     """Moves changes and progress notifications into the delivery.
 
-    Stops at a change that a notification has overtaken, because only separate operations can show this order.
+    Stops at a change whose position an earlier notification has already covered. That order is only visible in the
+    history if the change is returned by a separate operation.
     """
     taken = 0
     for each in waiting:

@@ -45,7 +45,7 @@ LINE_MAX = 600
 TRACE_LINES_MAX = 40
 REPORT_LINES_MAX = 300
 GAP_LINES_MAX = 7
-"""A report ends if this many lines in a row are no frames."""
+"""A report ends after this many lines in a row that are not stack frames."""
 AFTERMATH_LINES_MAX = 15
 LAST_LINES = 10
 FAREWELL_LINES_MAX = 3
@@ -101,7 +101,7 @@ _UNHANDLED = re.compile(
     r"unhandled|uncaught|unexpected|internal|\bbug\b|exception (?:in|on|occurred)|error handling",
     re.IGNORECASE,
 )
-"""Matches what the last resort of a Python server prints above an exception that no other code has caught."""
+"""Matches what the top-level error handler of a Python server prints above an exception that no other code has caught."""
 _TOP_FRAME = re.compile(r", in (?:<module>|_run_module_as_main)$")
 _WORKER_FRAME = re.compile(r'multiprocessing/process\.py", line \d+, in _bootstrap$')
 _DEAD_TASK = "Task exception was never retrieved"
@@ -153,7 +153,7 @@ class Findings(NamedTuple):
     left_out: int
     """The number of further alarms."""
     controls: Counter[str]
-    """How often each file has the line of the control. The main log has no name."""
+    """How often each log file contains the line that sunder wrote as a positive control. The main log has the key ""."""
 
 
 def scan(
@@ -225,7 +225,7 @@ class _Log:
         self._strict = strict
         self._declared = declared
         self.controls = output.text.count(CONTROL)
-        if self.controls:  # the database has not written these lines, but one of its own may surround them
+        if self.controls:  # remove sunder's control lines, but keep any text of the database around them
             self._lines = [line.replace(CONTROL_LINE, "").replace(CONTROL, "") for line in self._lines]
 
     def reports(self) -> Iterator[_Report]:
@@ -257,13 +257,17 @@ class _Log:
                     yield report
 
     def _is_known(self, report: _Report) -> bool:
-        """Only the message counts, with the frames that sunder prints beside it. Other lines may quote anything."""
+        """Whether the user has declared this report as known.
+
+        Only its message and the frames that sunder prints with it are matched, because its other lines may quote
+        anything.
+        """
         if not self._declared.known:
             return False
         return self._declared.knows(report.text, self._lines[report.first], quote_alarm(self.match(report)))
 
     def _find_next_alarm(self, known: _Report) -> int:
-        """Returns the end of a known report. An alarm that follows it at once is no part of it."""
+        """Returns the line at which a known report ends. Another alarm that follows it directly is not part of it."""
         for number in range(known.first + 1, known.end):
             text = _unwrap_line(self._lines[number])[0]
             is_alarm = self._kind(text) or _GO_ALARM.search(text) or _is_fatal(self._lines[number])
@@ -438,7 +442,10 @@ class _Log:
         return _Report(kind, text or lines[0], lines, first, end)
 
     def _count_lines_before(self, ended: Exit) -> int:
-        """Counts the lines that may precede an exit. In simulated time, the last words have the very time of the exit."""
+        """Returns how many lines may have been written before an exit.
+
+        In simulated time, a process's last lines have exactly the time of its exit.
+        """
         later = (each for each in self._output.times if each.earliest_ns >= ended.at_ns < each.latest_ns)
         return next((each.line for each in later), len(self._lines))
 
@@ -495,7 +502,9 @@ class _Log:
         )
 
     def containing(self, texts: Iterable[str], alarms: set[int], exits: Sequence[Exit]) -> Iterator[Match]:
-        """Yields the lines with one of these texts: those in `alarms`, the last before each exit, and one a second."""
+        """Yields some of the lines that contain one of these texts: those in `alarms`, the last one before each exit,
+        and otherwise one per second.
+        """
         for text in dict.fromkeys(texts):
             wanted, seen = text.lower(), set[int | None]()
             numbers = [number for number, line in enumerate(self._lines) if wanted in line.lower()]
@@ -578,13 +587,19 @@ def _is_aftermath(report: _Report, fatal: _Report) -> bool:
 
 
 def _announces(lines: list[str], text: str) -> bool:
-    """Whether a logger of Go has printed these lines, and now panics with the same message. Go may add a remark."""
+    """Whether `text` is the panic that a Go logger raises after it has logged the same message in `lines`.
+
+    Go may append a remark to the message.
+    """
     is_first = text.startswith("panic: ") and not any(line.startswith("panic: ") for line in lines)
     return is_first and text.removeprefix("panic: ").partition(" [recovered")[0] in lines[0]
 
 
 def _is_raised_again(earlier: str, line: str) -> bool:
-    """Whether a line in JSON has recovered from the panic of an earlier line. It quotes the message, but not the error."""
+    """Whether a JSON line reports the recovery from the panic in the `earlier` line.
+
+    Such a line quotes the panic's message, but not its error.
+    """
     quoted = _fields(line).get("panic")
     return bool(quoted) and quoted in map(_fields(earlier).get, ("msg", "message", "M"))
 
@@ -677,7 +692,10 @@ def clean_text(text: str) -> str:
 
 
 def _cut(text: str, size: int) -> str:
-    """Returns at most `size` characters of a text. They include its file error, which may explain an alarm."""
+    """Returns at most `size` characters of a text.
+
+    If the text names a file error, keeps that, because it may explain an alarm.
+    """
     error = FILE_ERROR_TEXT.search(text) if len(text) > size else None
     end = f"… {error[0]}" if error and error.end() > size else ""
     return text[: size - len(end)] + end

@@ -7,7 +7,11 @@ from typing import NamedTuple
 from sunder.harness.core.logs import erlang
 
 FRAMES_NAMED = 2
-"""How many frames name a bug. One may be a helper that many callers share. With more, each caller would be a bug."""
+"""How many stack frames identify a bug.
+
+One is too few, because it may be a helper that many callers share. With more, each caller would count as a separate
+bug.
+"""
 
 
 class Frame(NamedTuple):
@@ -102,7 +106,7 @@ def find_runs(lines: Sequence[str], unwrap: Callable[[str], list[str]]) -> Itera
     first = end = 0
     for number, line in enumerate(lines):
         if _HAS_PLACE.search(line) and any(map(is_like_frame, unwrap(line))):
-            if end and number > end + 2:  # a frame may also have its function, or its source
+            if end and number > end + 2:  # allow lines between frames, for a frame's function or source code
                 yield first, end
                 end = 0
             first, end = first if end else number, number + 1
@@ -159,7 +163,7 @@ def select_own(functions: Sequence[str]) -> list[str]:
 def _is_own(frame: Frame) -> bool:
     is_library = _LIBRARY.match(frame.function) and not frame.file.endswith(
         ".py"
-    )  # there, only the file tells
+    )  # in Python, only the file shows whether a frame is from a library
     return not (is_library or _LIBRARY_FILE.search(frame.file) or _RAISES.search(frame.name))
 
 

@@ -1,7 +1,7 @@
 """Records exits and alarms while a run lasts, so that an interrupted or killed run keeps them.
 
-The watch reads only the new lines of the logs. If they have an alarm, or if a process has exited by itself, it scans the
-whole logs, and adds a partial record with what is new. A run that ends in order gets one complete record.
+The watch reads only the new lines of the logs. If they have an alarm, or if a process has exited by itself, it scans
+the whole logs, and adds a partial record with the new findings. A run that ends normally gets one complete record.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ class AlarmWatch:
         self._turn = asyncio.Lock()
         self._exits: set[Exit] = set()
         self._matches: dict[str, dict[object, Match]] = {}
-        """What the partial records have for each node."""
+        """The matches of each node that the partial records already contain."""
         self._last_lines: dict[str, str] = {}
         self._is_due = False
         self.has_begun = False
@@ -83,7 +83,7 @@ class AlarmWatch:
             self._record_new_exits(exits)
 
     def finish(self, processes: Processes | None) -> None:
-        """Records what the stopped nodes have left. `processes` is None if the run has ended early."""
+        """Records the exits and alarms after the nodes have stopped. `processes` is None if the run has ended early."""
         exits = self._world.list_exits() if processes is None else processes.exits
         matches, meta = self._scan(self._read_outputs(), exits)
         if processes is None:
@@ -165,5 +165,5 @@ def _is_orderly(ended: Exit) -> bool:
 
 
 def _index(matches: Iterable[Match]) -> dict[object, Match]:
-    """Gives each match a key that is the same in every scan. The times of lines are not."""
+    """Gives each match a key that is the same in every scan. The time of a log line may differ between scans."""
     return {(each.file, each.line or each.at_ns, each.kind, each.text): each for each in matches}

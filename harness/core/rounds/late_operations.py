@@ -77,8 +77,7 @@ async def perform_every_kind(session: Session) -> list[str]:
                 await world.sleep(RETRY_NS)
     if not missing:
         patience.note_service(CLUSTER)
-    # Stop waiting for all nodes: any node that serves reads will show that at once.
-    elif world.now_ns() > end_ns:
+    elif world.now_ns() > end_ns:  # any node that does serve will show that at once
         patience.give_up(began_ns, *world.nodes)
     return [*dict.fromkeys(used)]
 

@@ -62,7 +62,8 @@ def find_replacement_family(database: Database) -> str:
         return ""
     if can_rejoin(database) and "membership" not in refused:
         return "membership"
-    # A database that computes its guarantees may claim more in a run that has not asked for wipes.
+    # A database that computes its own guarantees may claim more in a run that has not asked for wipes, so do not wipe
+    # it.
     return "" if "wipe" in refused or defines(Checks.of(database), "guarantees_by_checker") else "wipe"
 
 

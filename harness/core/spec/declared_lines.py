@@ -27,7 +27,7 @@ _COMMON = (
     "[2026-01-02T03:04:05.678Z] 0x… (at a.go:9, a.rs:9, a.c:9, a.cc:9, a.py:9, a.erl:9, A.java:9)",
     "a process died of function_clause badarg badmatch case_clause",
 )
-"""The words that unrelated alarms share. A known line that matches them would excuse all these alarms."""
+"""Text that many unrelated alarms share. A known line must not match it, because it would excuse all these alarms."""
 
 
 class Declared(NamedTuple):
@@ -74,7 +74,10 @@ def _match(patterns: Sequence[str], texts: Sequence[str]) -> bool:
 
 @lru_cache(maxsize=256)
 def _compile(pattern: str) -> Any:
-    """A pattern may come from a stranger's run folder. RE2 needs linear time, while `re` may never end."""
+    """Compiles a pattern with RE2, which matches in linear time.
+
+    The pattern may come from an untrusted run folder, and could make `re` run forever.
+    """
     import re2  # pyright: ignore[reportMissingTypeStubs]
 
     library: Any = re2

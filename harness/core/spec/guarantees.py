@@ -113,7 +113,10 @@ def list_levels(database: Database | type[Database]) -> Mapping[str, Any]:
 
 
 def _list_needed_operations(workload: Workload) -> list[str]:
-    """Returns the operations that a client's own `load` must choose. The final reads make up for the others."""
+    """Returns the operations that a client's own `load` must choose.
+
+    It may leave out the others, because the final reads cover them.
+    """
     optional = ("delete", "assign", "dequeue", "drain", workload.final_f)
     return [f for f in workload.operations if f not in optional]
 

@@ -20,7 +20,7 @@ class Acknowledged:
     """The writes that were acknowledged before a heal."""
 
     keys: Sequence[str] | None
-    """The keys of which a replica may lack such a write. None if that may be any key."""
+    """The keys for which a replica may lack such a write. None if that may be any key."""
     has_put: Callable[[str, int], bool]
     """Whether the put with this key and id is among these writes. Ask only about puts that have taken effect."""
     has_deletes: Callable[[str], bool]
@@ -34,11 +34,11 @@ class Lag:
     node: str
     key: str
     lacked_ns: int
-    """The latest time at which it certainly lacked one."""
+    """The latest time at which it certainly still lacked such a write."""
     arrived_ns: int | None = None
-    """The time by which it had all of them, or successors. None while it lacks one."""
+    """The time by which it had all these writes, or newer ones that replace them. None while it still lacks one."""
     cause: str = ""
-    """What brought the last of them, such as "a hint"."""
+    """The mechanism that delivered the last of these writes, such as "a hint"."""
 
 
 class Backlog:
@@ -104,7 +104,8 @@ class Inspector:
     def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
         """Returns the backlog of a heal. This measures the convergence time while clients go on.
 
-        `find_acknowledged` knows only the writes that have begun so far. So call it after the nodes have answered, too.
+        `find_acknowledged` knows only the writes that have begun so far. So call it again after the nodes have
+        answered.
         """
         raise Unsupported("this database cannot show which writes its replicas have")
 

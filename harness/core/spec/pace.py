@@ -7,17 +7,20 @@ class Pace(NamedTuple):
     """How a run spends its time. A dense run gives up thorough checks after each fault, and injects more faults."""
 
     served_max: int
-    """The most operations that must succeed before and after the faults of a round."""
+    """The upper limit for the number of operations that must succeed before and after the faults of a round."""
     is_thorough: bool
     """Whether many keys are read and compared after each round. Otherwise, only the end of the run reads all of them."""
     rejoin_elections: int
-    """For how many election timeouts a victim that refuses reads after a round is asked again."""
+    """For how many election timeouts sunder retries the reads from a victim that refuses them after a round."""
     renews_keys: bool
     """Whether a fault begins a new generation of keys."""
     spreads_faults: bool
-    """Whether faults avoid the latest victims, and a leader that is away but has not lost its role yet."""
+    """Whether faults avoid the most recent victims.
+
+    They then also ignore a leader that is away, even if it has not lost its role yet.
+    """
     saves_cpu: bool
-    """Whether to save work that seldom finds a bug: repeated digests, idle client processes, and rare orders of threads."""
+    """Whether to skip work that seldom finds a bug: repeated digests, idle client processes, and rare thread interleavings."""
 
 
 STEADY = Pace(

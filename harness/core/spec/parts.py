@@ -27,7 +27,8 @@ class Part:
         timing = sunder.Timing(restart_seconds=120)
 
     For methods and computed values, derive a class from the topic, and assign an object of this class. The names of its
-    own helpers must begin with `_`. In a derived database, either object changes only what it names.
+    own helpers must begin with `_`. If a database derives from another, its part overrides only the values and methods
+    that it names, and inherits the rest.
     """
 
     database: Any
@@ -68,7 +69,7 @@ def _overlay(older: P, newer: P) -> P:
     kind = (
         old if issubclass(old, new) else new if issubclass(new, old) else type(new.__name__, (new, old), {})
     )
-    # An object cannot hide a property of its class.
+    # An instance attribute cannot override a property of its class, so put such values into a new subclass.
     if hidden := {n: v for n, v in vars(newer).items() if isinstance(getattr(kind, n, None), property)}:
         kind = type(kind.__name__, (kind,), hidden)
     named = {name for each in new.__mro__ if each not in old.__mro__ for name in vars(each)}

@@ -85,7 +85,10 @@ def list_targets(test: Test) -> dict[str, str]:
 
 
 def families_in(planned: Iterable[TimedFault]) -> set[str]:
-    """Returns the families that a run with these faults must have. Crashes in a first start need none."""
+    """Returns the families of these planned faults, which the run must show to have had an effect.
+
+    Crashes during a first start do not count.
+    """
     faults = (event.fault for event in planned if not isinstance(event.fault, FirstStartFault))
     return {fault.family for fault in faults if isinstance(fault, Disruption)}
 

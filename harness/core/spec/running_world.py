@@ -81,7 +81,8 @@ class RunningWorld(Protocol):
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         """Injects a fault or a heal, and returns what was seen before and after it. Raises Unsupported if it cannot.
 
-        Waits for restarted nodes until `until_ns` at the latest. Real nodes end a pause with such a time by themselves.
+        Waits for restarted nodes until `until_ns` at the latest. If a pause is given such a time, real nodes resume by
+        themselves at that time.
         """
         ...
 
@@ -157,14 +158,15 @@ class RunningWorld(Protocol):
 
 
 class Tap(Protocol):
-    """What the running world can also do if its world `sees_calls`. The nodes notice neither."""
+    """What a running world can also do if its `World` has `sees_calls`. The nodes notice neither of these calls."""
 
     def listens(self, node: str) -> bool:
         """Whether the node's port for clients is open."""
         ...
 
     async def await_message(self, nodes: Sequence[str], count: int, limit_ns: int) -> tuple[str, str] | None:
-        """Returns as these nodes send each other their `count`-th message, with its sender and its receiver.
+        """Returns at the moment at which these nodes send each other their `count`-th message. Returns its sender and its
+        receiver.
 
         Returns None if that takes longer than `limit_ns`.
         """
@@ -185,7 +187,10 @@ class Pool(Protocol):
     """Clients that take their operations straight from the generator, because the interpreter would be too slow for them."""
 
     async def start(self, operations: Generator) -> Generator:
-        """Starts the clients. Returns a generator that only ever waits. While it is asked, they perform these operations."""
+        """Starts the clients, and returns a generator that yields no operations itself.
+
+        The clients perform `operations` for as long as the interpreter keeps asking that generator.
+        """
         ...
 
     async def finish(self, grace_ns: int) -> None:
@@ -205,7 +210,10 @@ IN_BACKGROUND = ContextVar("in_background", default=False)
 
 
 ON_INJECTED = ContextVar[Callable[[], None]]("on_injected", default=lambda: None)
-"""A world may call this during `inject`, as soon as only the proof is left. Further steps can then begin (core/nemesis/lanes.py)."""
+"""A world may call this during `inject`, as soon as the fault is in place and only its verification is left.
+
+Further steps can then begin (core/nemesis/lanes.py).
+"""
 
 
 class NodeControl(Protocol):
@@ -215,7 +223,7 @@ class NodeControl(Protocol):
     address: str
     """The address at which the other nodes reach this one."""
     service_port: int
-    """The port of this machine that leads to the database's service from the node's machine. 0 if there is none."""
+    """The port on this machine that is forwarded to the database's service, as the node's machine reaches it. 0 if there is none."""
     is_dismissed: bool
     """Whether sunder has asked the database to remove this node. Its process may then exit."""
     has_left: bool
@@ -314,7 +322,7 @@ class Output(NamedTuple):
     files: Mapping[str, Output] = {}
     """The log files that the node has written too, by their paths."""
     is_stderr: bool = True
-    """Whether the last words of a process would be here."""
+    """Whether this log is the standard error, where a crashing process would write its last message."""
 
 
 class Summary(NamedTuple):

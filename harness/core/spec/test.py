@@ -163,9 +163,12 @@ class Test:
     trial_problem: str = ""
     """Why the trial has ended before its largest size."""
     trial_saw_damage: bool = False
-    """Whether that was because an acknowledged value came back damaged, and not because it was refused."""
+    """Whether the trial ended because an acknowledged value came back damaged, and not because a value was refused."""
     is_control_start: bool = False
-    """Whether to start the cluster without the crashes in a first start, and then end the run."""
+    """Whether this run only checks that the cluster starts without the crashes in a first start.
+
+    It ends right after the start.
+    """
     name: str = ""
     """The name in the history. By default, it is made from the names of the database and the workload."""
     config: Mapping[str, Any] = field(default_factory=dict[str, Any])
@@ -304,7 +307,7 @@ class Test:
 
     @property
     def has_own_rounds(self) -> bool:
-        """Whether the bursts of faults decide where rounds end."""
+        """Whether the rounds follow from the bursts of faults, and not from a fixed number of `rounds`."""
         return not self.rounds and self.can_have_rounds and bool({*self.families} - {MAINTENANCE})
 
     @property
@@ -326,7 +329,10 @@ class Test:
 
     @property
     def election_ns(self) -> int:
-        """The unit of the times in dense rounds."""
+        """The election timeout, which is the unit of the times in dense rounds.
+
+        It scales with the interval between faults.
+        """
         timing = Timing.of(self.database)
         usual_seconds = timing.nemesis_interval_seconds
         scale = (self.nemesis_interval_seconds or usual_seconds) / usual_seconds
@@ -349,13 +355,19 @@ class Test:
 
     @property
     def jitter_ns(self) -> int:
-        """The longest delay that jitter adds, or 0. Several in a row must reach no timeout of a node or a client."""
+        """The longest delay that jitter adds, or 0.
+
+        It is so short that several delays in a row trigger no timeout of a node or a client.
+        """
         timeout_ns = int((self.database.client.timeout_seconds or 1) * 1e9)  # 0 says that it is unknown
         return min(self.election_ns // 8, timeout_ns // 16, JITTER_NS_MAX) if self.jitter else 0
 
     @property
     def failover_wait_ns(self) -> int:
-        """How long a node stays away, if the others take no write: a little longer than they may need. 0 if they need not."""
+        """How long a node is kept away while the others accept no write.
+
+        That is a little longer than they are allowed for a failover, or 0 if they need not fail over.
+        """
         return self.recovery_ns * 5 // 4 if self.tests_failover else 0
 
     @property
@@ -365,7 +377,7 @@ class Test:
 
     @property
     def half_alive_states(self) -> tuple[str, ...]:
-        """The states of a node in which the others must take over, although it still runs."""
+        """The states, such as a hung disk, in which a node still runs but the others must take over from it."""
         excepted = Tolerance.of(self.database).no_failover_if
         return tuple(each for each in HALF_ALIVE if self.tests_failover and each not in excepted)
 

@@ -33,7 +33,10 @@ START_ORDERS = ("together", "first-alone", "one-by-one")
 
 
 def find_problems(test: Test) -> Iterator[str]:
-    """Yields the reasons why a test cannot run, each with what to do. Stop at the first one: it may cause errors."""
+    """Yields the reasons why a test cannot run, each with what to do.
+
+    Callers should stop at the first one, because the later checks may then raise errors.
+    """
     yield from _of_workload(test)
     yield from find_mistakes(test)
     yield from test.database.problems()

@@ -37,7 +37,7 @@ class Pacing(NamedTuple):
     """How a run deals with the time that the world itself needs. The defaults suit machines with real clocks."""
 
     overlaps_faults: bool = True
-    """Whether a step of the nemesis may begin before the last one has been proved."""
+    """Whether a step of the nemesis may begin before the effect of the previous one has been verified."""
     keeps_gaps: bool = True
     """Whether a late fault delays the later ones. Otherwise, they keep their planned times."""
     stretch_max: float = 2.0
@@ -67,9 +67,12 @@ class World:
     attempt_seconds: ClassVar[float] = 20
     """About how long a short run takes on the wall clock. Campaigns derive their limits and priorities from it."""
     attempts_max: ClassVar[int] = 10
-    """How often shrinking may try a schedule. One is enough if removing an event leaves the others as they were."""
+    """How often shrinking may try one candidate schedule.
+
+    Once is enough in a world where removing an event does not change the other events.
+    """
     confirmed_in: ClassVar[str] = ""
-    """The world in which to try a failure again, because only this world's model may have caused it."""
+    """The world in which a failure should be reproduced to confirm it, because this world's own model may have caused it."""
     has_debugger: ClassVar[bool] = False
     """Whether `sunder debug` can stop its nodes."""
     records_functions: ClassVar[bool] = False
@@ -79,7 +82,7 @@ class World:
     pins_choices: ClassVar[bool] = False
     """Whether it follows `Schedule.pins`."""
     compares_with: ClassVar[str] = ""
-    """The command of sunder that shows where two runs of one seed begin to differ, if there is one."""
+    """The sunder command that shows where two runs of one seed begin to differ, if there is one."""
     where: ClassVar[str] = "on real nodes"
     """The world in a sentence, such as "in containers"."""
     about_repeats: ClassVar[str] = "timing varies, so the outcome may differ"
@@ -202,7 +205,7 @@ class World:
     def pace(cls, schedule: Schedule, history: History | None) -> Schedule:
         """Prepares the schedule of a recorded run for this world, where its events may take longer.
 
-        Each event then waits for those that had ended before it began.
+        Each event then waits for the events that had ended before it began in the original run.
         """
         return loosen(schedule) if history is None else order_schedule(loosen(schedule), history)
 
@@ -210,7 +213,8 @@ class World:
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
         """Returns the schedule for an attempt to repeat a run. The first attempt has the number 0.
 
-        In real time, attempts differ by themselves, and may elect another leader.
+        In real time, attempts differ anyway, and may elect another leader. So a fault that hit the leader is aimed at
+        whichever node leads in this attempt.
         """
         return aimed_at_leader(schedule)
 

@@ -26,7 +26,10 @@ SCRIPTS = ("copy.js", "common.js", "campaign.js", "lists.js")
 
 
 def render(s: Summary, progress: str = "") -> str:
-    """Returns the page. `progress` says how far a running campaign is. All its text stays true if that is killed."""
+    """Returns the page.
+
+    `progress` says how far a running campaign is. The page's text stays true if the campaign is killed.
+    """
     listed = {"jobs": tested.list_jobs(s), "campaigns": trend.list_campaigns(s)}
     details = (
         tested.render(s),

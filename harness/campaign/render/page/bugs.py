@@ -73,7 +73,7 @@ def link_entry(entry: Entry) -> Markup:
 
 
 def _make_anchor(entry: Entry) -> str:
-    """An id may contain any text of the database."""
+    """Returns the HTML anchor of an entry. It is a hash, because the id may contain arbitrary text from the database."""
     return f"bug-{sha256(entry.id.encode(errors='replace')).hexdigest()[:8]}"
 
 
@@ -108,7 +108,7 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
 
 
 def _describe(entry: Entry, s: Summary) -> Markup:
-    """The guilty commit stands out, and leads to its page if it has one."""
+    """Describes an entry, with its guilty commit in bold, and linked if the commit has a URL."""
     said = text.describe(entry, s)
     if not (commit := entry.trace and entry.trace.commit):
         return format_message(said)
@@ -151,7 +151,7 @@ def _list_links(entry: Entry, s: Summary) -> Iterator[Markup]:
 
 
 def _render_witness(entry: Entry, s: Summary) -> Markup | None:
-    """A witness needs its whole history, so only the first entries get one."""
+    """Renders the witness of an entry. Only the first red entries get one, because each witness loads a whole history."""
     is_wanted = any(entry is each for each in s.red[:ENTRIES_SHOWN])
     if not (is_wanted and (lines := read_witness(entry, s))):
         return None
@@ -167,7 +167,7 @@ def read_witness(entry: Entry, s: Summary) -> Sequence[str]:
 
 @lru_cache(maxsize=64)
 def _read_witness(run: Path, failure: Failure, size: int | None) -> Sequence[str]:
-    """`size` renews the cache when shrinking has replaced the run."""
+    """`size` is only part of the cache key. It changes when shrinking has replaced the run."""
     with suppress(OSError, UsageError, Malformed, LookupError):
         result, file = run_folder.read_run(run).result, run_files.find_history(run)
         checks = result.checks if result and not find_windowed_header(file) else ()

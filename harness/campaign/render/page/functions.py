@@ -50,7 +50,7 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
             el("p", ", ".join(missed)),
             open=len(known) - len(reached) <= OPEN_FUNCTIONS_MAX,
         )
-        # Those that jobs have used most come first, because they are its core.
+        # The packages with the most reached functions come first, because they are the core of the database.
         for title, own in sorted(packages.items(), key=lambda each: -sum(each[1].values()))
         if (missed := [name for name, has_run in own.items() if not has_run])
     ]

@@ -54,7 +54,10 @@ def make_section(verdict: Valid, word: str, about: Sequence[str], *content: Cont
 
 
 def _say_unfinished(s: Summary, progress: str) -> Markup | None:
-    """Only the script says that the campaign is running, and only while this page is recent."""
+    """Returns a notice that the campaign had not ended when the page was written.
+
+    Only the page's script says that it is still running, and only while the page is recent.
+    """
     if s.started.state != "running":
         return None
     said = f"The campaign had not ended at {format_time(s.at)}{f': {progress}' if progress else '.'}"
@@ -70,7 +73,10 @@ def _describe_jobs(s: Summary) -> Markup:
 
 
 def _list_other_gaps(s: Summary) -> Markup:
-    """The headline has the first gap. In a red or unfinished campaign, most gaps only follow from that."""
+    """Lists the gaps other than the first, which is in the headline.
+
+    Lists none for a red or unfinished campaign, because most of its gaps only follow from that.
+    """
     gaps = [] if s.red or s.started.state in NOT_ENDED else s.gaps[1 if s.jobs else 0 :]
     items = [format_message(f"{_capitalize(text.shorten(each))}.") for each in gaps[:NAMED_MAX]]
     items += [el("a", f"{len(gaps[NAMED_MAX:]):,} more", href="#tested")] if gaps[NAMED_MAX:] else []
@@ -115,7 +121,10 @@ def _compare_with_previous(s: Summary) -> Markup:
 
 
 def _list_changes(s: Summary, previous: Night) -> Iterator[Markup]:
-    """An id grows when its failure is shrunk, so only its symptom tells whether the earlier campaign had it."""
+    """Yields how the failures differ from those of the previous campaign.
+
+    An entry's id gets longer when its failure is shrunk, so entries are matched by their symptoms.
+    """
     had = {re.split("[+@]", each)[0] for each in previous.report.entries}
     old = [each for each in s.red if not each.is_new]
     unseen = [each for each in s.entries if each.status == "not seen" and each.id in previous.report.entries]

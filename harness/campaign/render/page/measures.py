@@ -22,7 +22,7 @@ COUNTED = {
     LOST: ("lost writes", "acknowledged writes"),
     SIBLINGS: ("unresolved siblings", "keys with siblings"),
 }
-"""The name of each count in a tally, and the name that shows that a checker has looked."""
+"""For each title, the name of its count in a tally, and the name of another count whose presence shows that a checker has looked for it."""
 
 
 class Tile(NamedTuple):
@@ -33,7 +33,7 @@ class Tile(NamedTuple):
 
 
 def read_count(figures: Figures, title: str) -> int | None:
-    """Returns None if nobody has counted."""
+    """Returns the count for a title in COUNTED, or None if no checker has counted it."""
     name, proof = COUNTED[title]
     return figures.tally.get(name, 0) if proof in figures.tally else None
 
@@ -95,7 +95,8 @@ def _list_tiles(
     if time := figures.convergence:
         tone, heals = Valid.UNKNOWN if CONVERGENCE in worse else None, count(time.rounds, "heal")
         yield Tile(MEDIAN, format_duration(time.median_seconds), f"after {heals}", tone)
-        # That alone is no alarm: in a green job too, the next fault may come before the replicas agree.
+        # A heal without agreement is not a failure by itself: even in a valid job, the next fault may come before the
+        # replicas agree.
         note = f"no agreement after {time.never:,} of {heals}" if time.never else "in the slowest job"
         if slowest and not slowest.kind and slowest.job.verdict is Valid.INVALID:
             tone = Valid.INVALID

@@ -55,7 +55,7 @@ class Series(NamedTuple):
 
 
 def render(s: Summary) -> Markup:
-    """Each pull request tests another branch, so it has no trend, and is in none."""
+    """Renders the trend. Pull requests have none and are left out of it, because each tests a different branch."""
     nights = [each for each in s.nights if not each.started.base][-CAMPAIGNS_MAX:]
     if s.started.base or len(nights) < 2:
         return Markup()
@@ -110,7 +110,10 @@ def _make_blank_bar(night: Night, *, is_daily: bool) -> Bar:
 
 
 def _list_series(nights: Sequence[Night]) -> Iterator[Series]:
-    """Yields the verdicts, and each figure that some campaign has. A slow system must not hide that a fast one has changed."""
+    """Yields the series of the verdicts, and one for each figure that some campaign has.
+
+    Each system gets its own series, so that a slow system cannot hide a change in a fast one.
+    """
     legend = "height: jobs; ✕ invalid, ? unknown, ! harness error"
     yield Series("Verdict", legend, _format_count, [*map(_read_verdict, nights)])
     systems = sorted({system for each in nights for system in each.report.figures})
