@@ -1,4 +1,4 @@
-"""Follows an answer back through the nodes that passed it on, to the one that made it."""
+"""Traces a response back through the nodes that forwarded it, to the node that produced it."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ HOPS_MAX, MESSAGES_MAX = 4, 6
 
 
 class Origin(NamedTuple):
-    """The message in which a node has made an answer, and since when it had the request."""
+    """The message in which a node first sent an answer, and the time at which that node got the request."""
 
     answer: int
     asked_ns: int
     relays: tuple[str, ...] = ()
-    """The nodes that have only passed it on."""
+    """The nodes that only forwarded the answer."""
 
 
 def find(case: Case) -> Finding:
-    """Finds the node that made the answer which completes the proof."""
+    """Finds the node that produced the wrong answer (`case.wrong`), and the messages that it received just before."""
     op, traffic, events = case.wrong, case.traffic, case.events
     assert op is not None and op.node, case.anomaly
     doubts = _describe_other_reading(case, op)
@@ -50,7 +50,10 @@ def find(case: Case) -> Finding:
 
 
 def _describe_other_reading(case: Case, read: Operation) -> list[str]:
-    """Doubts a compare-and-set whose value the read has returned, if a write of the witness may have come before it."""
+    """Returns a clue if the read may be right after all, and a compare-and-set may be wrong instead.
+
+    That is possible if the read returned the value of a compare-and-set that was concurrent with the missed write.
+    """
     if (write := case.write) is None or read.f not in READS:
         return []
     shown = items(read.value) or [read.value]
@@ -64,7 +67,7 @@ def _describe_other_reading(case: Case, read: Operation) -> list[str]:
 
 
 def find_origin(case: Case, op: Operation) -> Origin | None:
-    """Returns None if the capture does not have the answer."""
+    """Returns where the answer to an operation was produced, or None if the capture does not contain the answer."""
     traffic = case.traffic
     if (answer := traffic.find_answer(op)) is None:
         return None
@@ -78,10 +81,11 @@ def find_origin(case: Case, op: Operation) -> Origin | None:
 
 
 def _find_hop(traffic: Traffic, op: Operation, written: Pattern, origin: Origin) -> tuple[int, int] | None:
-    """Returns the request that a node has passed on, and its reply.
+    """If the node of `origin` only forwarded the operation, returns the forwarded request and its reply. Otherwise returns None.
 
-    Such a node asks exactly one other node, and answers as soon as that one has. A node that replicates a write stores
-    it first, or sends it to several nodes, or to one that neither stores it nor sends it further.
+    A forwarding node asks exactly one other node, and answers as soon as it has the reply. Replication of a write looks
+    different: the node stores the write first, or sends it to several nodes, or sends it to a node that neither stores
+    nor forwards it.
     """
     events, answer, is_read = traffic.events, traffic.events[origin.answer], op.f in READS
     during = [

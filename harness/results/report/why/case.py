@@ -32,21 +32,21 @@ QUOTE_MAX, LINES_MAX, LINE_BYTES_MAX, VALUES_MAX = 160, 200_000, 16_384, 1_000
 
 @dataclass(frozen=True, kw_only=True)
 class Finding:
-    """The decisive event of a failure, as far as the run shows it. Events are named by their places in the capture."""
+    """The decisive event of a failure, as far as the run shows it. Events are given as indexes into the capture."""
 
     clues: Sequence[str] = ()
-    """Sentences that are certain, although no experiment has tested them. The first one says what is decisive."""
+    """Facts from the run that no experiment has tested, as sentences. The first one describes the decisive event."""
     node: str = ""
     at_ns: int = 0
-    """Where and when it happened. Without a `node`, nothing stands out."""
+    """Where and when the decisive event happened. `node` is empty if no node stands out."""
     event: int | None = None
     """The decisive event. The page shows the stack of the thread that caused it."""
     is_hang: bool = False
-    """Whether it is decisive that the node does nothing. Then the page shows the stacks of all its threads."""
+    """True if the finding is that the node hangs. The page then shows the stacks of all its threads."""
     events: Sequence[int] = ()
-    """Further events for the story, the most telling first."""
+    """Further events to show in the story (story.py), the most relevant first."""
     remarks: Mapping[int, str] = field(default_factory=dict[int, str])
-    """What the story adds to some events."""
+    """Notes that the story shows beside events, by event index."""
     lacks: Sequence[str] = ()
     """Sentences that say why the page cannot say more."""
     life: Life | None = None
@@ -77,9 +77,9 @@ class Case:
         )
         self.start_ns, self.end_ns = self._find_period()
         self.wrong = self._find_wrong_answer()
-        """The operation of a client whose answer is the likeliest to be wrong. Usually, it completes the proof."""
+        """The client operation whose answer is most likely wrong. Usually, it is the last operation of the anomaly's proof."""
         self.write = self._find_missed_write()
-        """The last acknowledged write of the witness that this answer does not show."""
+        """The last acknowledged write in the witness whose value is missing from the answer of `wrong`."""
 
     @cached_property
     def lines(self) -> list[Line]:
@@ -91,15 +91,16 @@ class Case:
 
     @cached_property
     def last_words(self) -> list[str]:
-        """The beginnings of the lines of the anomaly's trace, the most telling first.
+        """The lines of the anomaly's trace, cut to QUOTE_MAX characters. The line with the error message comes first.
 
-        A stack trace begins with its message. Any other trace has the last lines of a log, and ends with its message.
+        A stack trace begins with its message, so it keeps its order. Any other trace is the tail of a log, which ends
+        with the message, so it is reversed.
         """
         lines = [text[:QUOTE_MAX] for each in self.anomaly.trace if (text := each.strip())]
         return lines if self.anomaly.origin else lines[::-1]
 
     def read_line(self, at: int) -> str:
-        """Returns the most telling line of a log event, which may have several."""
+        """Returns the most relevant line of a log event: a line of the anomaly's trace, else a warning, else the first line."""
         event = self.events[at]
         whole = COLOR.sub("", event.content[:LINE_BYTES_MAX].decode(errors="replace")).splitlines()
         known = (line for words in self.last_words for line in whole if words in line)
@@ -118,14 +119,14 @@ class Case:
         return [o for o in writes if o.invoke.time <= self.end_ns and o.possible]
 
     def is_other_work(self, at: int) -> bool:
-        """Whether a message, or the request that it answers, is about one key that the witness does not have."""
+        """Whether a message (or for a reply, its request) is about a single key that is not in the witness."""
         question = self.traffic.find_question(at)
         content = self.events[at if question is None else question].content
         is_own = any(Pattern(each).has_key(content) for each in self.keys)
         return not is_own and self.has_one_key(at if question is None else question)
 
     def has_one_key(self, at: int) -> bool:
-        """Whether a message is about one key, as the request of a client is. A snapshot has many, and a vote has none."""
+        """Whether a message mentions exactly one key, as a client's request does. A snapshot has many keys, and a vote has none."""
         return any(each.count_similar_keys(self.events[at].content) == 1 for each in self._sample_keys)
 
     @cached_property
@@ -141,7 +142,7 @@ class Case:
         """
         times = [t for o in self.witness for t in (o.invoke.time, o.end_ns)]
         first_ns, last_ns = min(times, default=0), max(times, default=self.run.last_ns)
-        if self.anomaly.at_ns is not None:  # the probe that has noticed it may be much later
+        if self.anomaly.at_ns is not None:  # the probe may have noticed the anomaly much later
             first_ns, last_ns = min(first_ns, self.anomaly.at_ns), self.anomaly.at_ns
         starts = (each.start_ns for each in self.faults if each.start_ns <= last_ns)
         first_ns = min(first_ns, max(starts, default=first_ns))
@@ -186,7 +187,7 @@ def list_lines(events: Sequence[Event], logged: Sequence[Line] = ()) -> list[Lin
 
 
 def _find_diagnostics(system: str) -> Diagnostics:
-    """A saved run may name a database whose file or driver is missing here."""
+    """Returns the `Diagnostics` of a database, or the defaults if its file or driver is missing on this machine."""
     try:
         return Diagnostics.of(DATABASES[system])
     except (KeyError, UsageError):

@@ -1,8 +1,9 @@
 """Follows each copy of a write that an answer has missed: received, written, synced, and destroyed.
 
-A copy is a place in a file where the key stands beside this value, or beside a later one. The format of the files is
-unknown, so two controls keep this honest. Other writes must be visible on enough nodes, or nothing is said. And a node
-may still hold the value if it has written a file that cannot be read.
+A copy is a place in a file where the key appears next to the written value, or next to a later value. The format of the
+files is unknown, so the search can miss copies. Two safeguards prevent wrong conclusions from that. First, this write
+or similar ones (the controls) must be found on enough nodes; otherwise, the analysis gives up. Second, if a node has
+written a file that sunder cannot read, the analysis assumes that the value may be in that file.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from sunder.history.plural import count
 
 CONTROLS_MAX, CONTROL_NS, COPIES_MAX, HIDING_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
 CONTROLS_MIN = 3
-"""So many other writes must agree to show that a database keeps fewer copies than a majority."""
+"""The number of control writes that must be on equally many nodes to show that a database keeps fewer copies than a majority."""
 STAGES = {
     "synced": "{} had synced it",
     "written": "{} had written it without a completed sync",
@@ -34,9 +35,9 @@ STAGES = {
     "received": "{} had only received it",
     "": "no copy was seen on {}",
 }
-"""How far a write has come on a node."""
+"""The stages that a write can have reached on a node, each with its wording."""
 UNLINKED = " (deleted)"
-"""Linux adds this to the path of an open file that has lost its name."""
+"""Linux appends this to the path of a file that was deleted while it is still open."""
 ILLEGIBLE = (
     "sunder cannot follow the copies of this write, because it finds keys with their values in the files of too few "
     "nodes. The files may be compressed, encrypted, or written through memory. Turn that off, if the database can."
@@ -58,16 +59,16 @@ class Copy:
     end: int
     written: int
     is_exact: bool
-    """False if the bytes have a value that may have replaced this one."""
+    """False if the bytes hold the value of a later or concurrent write, which may have replaced the followed one."""
     synced_ns: int = NEVER
     can_sync: bool = True
-    """False after a failed sync, because no later one repairs that."""
+    """False after a failed sync. A later sync does not make the bytes durable."""
     destroyed: int = NEVER
 
 
 @dataclass
 class BinaryFile:
-    """A file with writes that are not plain text, or not captured whole. It may hide a copy until it is `removed`."""
+    """A file with writes that are binary or only partly captured. It may hold an undetected copy until the event `removed`."""
 
     path: str
     writes: list[int] = field(default_factory=list[int])
@@ -76,16 +77,16 @@ class BinaryFile:
 
 @dataclass
 class Holder:
-    """What one node has seen of a write."""
+    """What one node has done with a write: when it received it, and which copies it has made."""
 
     received: int | None = None
     copies: list[Copy] = field(default_factory=list[Copy])
     nameless: int | None = None
-    """Its first write of the value to a file that had lost its name. No later process can open that."""
+    """The node's first write of the value to an open file that was already deleted. No later process can open that file."""
     binary: dict[str, BinaryFile] = field(default_factory=dict[str, BinaryFile])
     removed: list[BinaryFile] = field(default_factory=list[BinaryFile])
     links: list[set[str]] = field(default_factory=list[set[str]])
-    """The names of each file that has got a hard link. Each name has its own copies."""
+    """For each file with hard links, the set of its names. `copies` has separate entries for each name."""
 
     def list_names(self, path: str) -> set[str]:
         return next((each for each in self.links if path in each), {path})
@@ -96,7 +97,7 @@ class Holder:
             self.removed.append(replace(file, removed=at))
 
     def holds(self, at: int) -> bool:
-        """Whether it has a copy after this event."""
+        """Whether the node has a copy just after the event `at`."""
         return any(each.written <= at < each.destroyed for each in self.copies)
 
 
@@ -113,7 +114,7 @@ class Ledger:
         self._rivals = Pattern(write.key, [write.invoke.value, *list_values(rivals)])
         """A concurrent write may have replaced this one, but only on a node that had it."""
         self.sees_replacement = len(rivals) <= VALUES_MAX and all(o.f != "delete" for o in rivals)
-        """Whether each write that may have replaced this one leaves a value that is looked for."""
+        """True if the search can recognize every write that may have replaced this one: none is a delete, and they are few enough."""
         self.holders = {node: Holder() for node in case.traffic.nodes}
         self.period = case.traffic.between(write.invoke.time, end_ns)
         for at in self.period:
@@ -130,7 +131,7 @@ class Ledger:
         return sum(each.received is not None for each in self.holders.values())
 
     def find_stage(self, node: str, at: int) -> str:
-        """Returns one of STAGES, for the moment of an event."""
+        """Returns the key in STAGES that says how far the write had come on a node at the event `at`."""
         holder, at_ns = self.holders[node], self._events[at].at_ns
         if live := [each for each in holder.copies if each.written <= at < each.destroyed]:
             if not (exact := [each for each in live if each.is_exact]):
@@ -161,7 +162,7 @@ class Ledger:
         names = holder.list_names(event.target)
         linked = [each for each in live if each.path in names]
         match event.kind:
-            case "write" | "loss":  # a fault has an event for each name
+            case "write" | "loss":  # a fault's `loss` has its own event for each hard link
                 for name in sorted(names) if event.kind == "write" else [event.target]:
                     self._overwrite(holder, [each for each in live if each.path == name], at, name)
             case "truncate":
@@ -247,7 +248,7 @@ class Ledger:
 
 
 def find(case: Case, answer: Finding) -> Finding:
-    """Finds the moment since which a write has had too few copies. If it had enough, the wrong `answer` is decisive."""
+    """Finds the event that left a write with too few copies. If it had enough, the finding for the wrong `answer` stands."""
     write = case.write
     assert write is not None, case.anomaly
     if not case.traffic.between(-NEVER, write.invoke.time):
@@ -289,11 +290,16 @@ class _Copies:
         self._last = ledger.period.stop - 1 if ledger.period else 0
 
     def find_in_messages(self, answer: Finding, write: Operation) -> Finding:
-        """Without legible files, a node surely has no copy only if it has not received the value, or has written nothing."""
+        """Analyzes the write from messages alone, for a database whose files sunder cannot read.
+
+        A node then certainly lacks a copy in only two cases: it never received the value, or it exited before it wrote
+        any file.
+        """
         events = self._events
         exits = [at for node in self._ledger.holders if (at := self._find_forgetting(node)) is not None]
         reached = self._ledger.count_reached(in_files=False)
-        # Some node has certainly received it from the client. If even that was not seen, the messages prove nothing.
+        # At least one node received the value from the client. If the search has not even found that message, it cannot
+        # read the messages either, and they prove nothing.
         if reached and reached - len(exits) < self._required and (early := self._accuse_acknowledgement()):
             ended = [
                 f"The process of {events[at].node} ended at {clock(events[at].at_ns)}. sunder saw it write no file "
@@ -308,7 +314,7 @@ class _Copies:
         return self._add_copies(replace(answer, lacks=lacks))
 
     def _find_forgetting(self, node: str) -> int | None:
-        """Returns the exit of a process that has received the value, if it has written no file in between."""
+        """Returns the node's exit event, if it exited after it received the value and before it wrote any file."""
         if (received := self._ledger.holders[node].received) is None:
             return None
         events, later = self._events, range(received, self._ledger.period.stop)
@@ -345,7 +351,11 @@ class _Copies:
         return ""
 
     def _may_hide(self, writes: Sequence[int]) -> bool:
-        """Whether some writes have room for a copy, but show no key beside one of its values. A key alone is not enough."""
+        """Whether these file writes may hold a copy in a format that sunder cannot read.
+
+        They may if they are too many to search, or only partly captured. They also may if they are large enough for a
+        copy, and none of them shows a known key next to one of its values.
+        """
         events, traffic = [self._events[at] for at in writes], self._case.traffic
         if len(events) >= COPIES_MAX or any(each.size > len(each.content) for each in events):
             return True
@@ -354,7 +364,7 @@ class _Copies:
         return not any(traffic.has_value(at, each) for at in reversed(writes) for each in self._known)
 
     def _accuse_reader(self, answer: Finding) -> Finding | None:
-        """Returns the event in which the node that made the answer had destroyed its own last copy."""
+        """Blames the node that gave the wrong answer, if it had destroyed its own last copy. Otherwise returns None."""
         holder = self._ledger.holders.get(answer.node)
         if not (holder and holder.copies):
             return None
@@ -366,7 +376,7 @@ class _Copies:
         return replace(found, clues=[*found.clues, *answer.clues[:1]], events=shown)
 
     def _accuse_unlinking(self) -> Finding | None:
-        """Returns the event that took the name of a file to which a node has still written the value."""
+        """Blames the deletion or replacement of a file, if a node later wrote the value to that file while it was still open."""
         events, holders = self._events, self._ledger.holders.values()
         writes = [each.nameless for each in holders if each.nameless is not None and not each.copies]
         if (first := min(writes, default=None)) is None:
@@ -375,7 +385,8 @@ class _Copies:
         place = write.node, write.target.removesuffix(UNLINKED)
         start = crashes.find_start(self._case, write.node, first) or 0
         own = (at for at in range(start, first) if (events[at].node, events[at].target) == place)
-        # Only the first replacement after the last write by name has hit the file that is still open.
+        # The open file was removed by the first rename or unlink after the last write under its name. Later ones
+        # concern newer files with the same name.
         at = None
         for each in own:
             if events[each].kind == "write":
@@ -431,9 +442,10 @@ class _Copies:
         )
 
     def _accuse_acknowledgement(self) -> Finding | None:
-        """Returns the acknowledgement, if too few nodes had synced the write by then.
+        """Blames the acknowledgement of the write, if too few nodes had synced the write by then. Otherwise returns None.
 
-        If the node had done its own part, and another one had replied before its sync, returns that reply instead.
+        If the acknowledging node had synced its own copy, but another node had replied to it before syncing, blames
+        that reply instead.
         """
         if self._acknowledgement is None:
             return None
@@ -468,7 +480,7 @@ class _Copies:
         )
 
     def _describe_answer(self, answer: Finding) -> Finding:
-        """Adds where the copies were, and which nodes have restarted since they got theirs."""
+        """Adds to the finding where the copies were at the time of the answer, and which nodes had restarted since writing theirs."""
         if not self._ledger.period:
             return answer
         at = self._last if answer.event is None else answer.event
@@ -500,7 +512,7 @@ class _Copies:
         return [*islice(changes, 1)]
 
     def _add_copies(self, found: Finding) -> Finding:
-        """Adds the life of each node's copy to the story."""
+        """Adds to the story when each node received, wrote and synced its copy, and when its last copy was destroyed."""
         events, remarks = list[int](), dict[int, str]()
         for holder in self._ledger.holders.values():
             for first in holder.copies[:1]:
@@ -544,7 +556,7 @@ def _describe_destruction(event: Event) -> str:
 
 
 def _list_controls(case: Case, write: Operation) -> Iterator[Operation]:
-    """Yields acknowledged writes like this one, the earlier ones first."""
+    """Yields the controls: nearby acknowledged writes of the same kind as this one, the earlier ones first."""
     clients = case.run.clients
     own = bisect_left(clients.index, write.index)
     rows = chain(range(own)[::-1][:SEARCHED_MAX], range(own + 1, len(clients))[:SEARCHED_MAX])
@@ -553,7 +565,10 @@ def _list_controls(case: Case, write: Operation) -> Iterator[Operation]:
 
 
 def _count_usual(case: Case, write: Operation) -> int:
-    """Returns on how many nodes the database stores each write. Returns 0 if writes differ in that, or have a W."""
+    """Returns the number of nodes on which each control write is stored.
+
+    Returns 0 if the controls are too few or disagree, or if the run has an explicit write quorum W.
+    """
     if "w" in write.invoke.meta or any(case.run.history.select_observations("quorums")):
         return 0
     ledgers = (Ledger(case, o, o.end_ns + CONTROL_NS, decodes=False) for o in _list_controls(case, write))

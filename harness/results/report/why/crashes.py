@@ -27,7 +27,7 @@ def find(case: Case) -> Finding:
     own = [at for at in case.traffic.between(-NEVER, anomaly.at_ns + ROUNDING_NS) if events[at].node == node]
     is_exit = anomaly.obligation.startswith("node:")
     end = next((at for at in reversed(own) if events[at].kind == "exit"), None) if is_exit else None
-    if end is not None:  # the last words of a process may reach its log after its exit
+    if end is not None:  # the last lines of a process may reach its log after its exit
         own = [at for at in own if events[at].at_ns <= events[end].at_ns]
         start = find_start(case, node, end)
         own = [at for at in own if start is None or at > start]
@@ -51,7 +51,7 @@ def find(case: Case) -> Finding:
 
 
 def list_stored(case: Case, node: str, at: int) -> list[int]:
-    """Returns the last write to each of the files that a process has written last before an event."""
+    """Returns the last write before the event `at` to each of the FILES_MAX files that the node's process wrote most recently."""
     events, start = case.events, find_start(case, node, at) or 0
     last: dict[str, int] = {}
     for each in range(start, at)[::-1][:SAMPLE_MAX]:
@@ -63,7 +63,7 @@ def list_stored(case: Case, node: str, at: int) -> list[int]:
 
 
 def _find_report(case: Case, logs: list[int], end: int | None) -> int | None:
-    """Returns the log event with the first line of the anomaly's trace. A line long before an exit is not its report."""
+    """Returns the log event that contains the message of the anomaly's trace. Ignores lines logged long before the exit `end`."""
     events = case.events
     if end is not None:
         logs = [at for at in logs if events[at].at_ns >= events[end].at_ns - REACTION_NS]
@@ -72,7 +72,7 @@ def _find_report(case: Case, logs: list[int], end: int | None) -> int | None:
 
 
 def find_start(case: Case, node: str, at: int) -> int | None:
-    """Returns the start of the process that a node runs at an event."""
+    """Returns the event that started the process which the node is running at the event `at`."""
     events = case.events
     return next(
         (each for each in range(at)[::-1] if (events[each].kind, events[each].node) == ("start", node)), None
@@ -80,7 +80,7 @@ def find_start(case: Case, node: str, at: int) -> int | None:
 
 
 def is_starting(case: Case, node: str, at: int) -> bool:
-    """Whether the process is young at an event, and has not sent anything yet."""
+    """Whether, at the event `at`, the node's process is at most START_NS old and has not sent anything yet."""
     events = case.events
     if (start := find_start(case, node, at)) is None or events[at].at_ns - events[start].at_ns > START_NS:
         return False
@@ -90,7 +90,8 @@ def is_starting(case: Case, node: str, at: int) -> bool:
 def describe_start(case: Case, node: str, at: int) -> Finding:
     """Says after which fault a process has started, and what that fault did to the files that it has opened.
 
-    The events say what the process before it did last, above all to the damaged or last opened file.
+    The events of the result show the last file operations of the previous process. They focus on a damaged file, or
+    else on the file that the new process opened last.
     """
     events = case.events
     if (start := find_start(case, node, at)) is None:
@@ -128,7 +129,7 @@ def describe_start(case: Case, node: str, at: int) -> Finding:
 
 
 def _follow_file(case: Case, places: Iterable[int], path: str | None) -> Iterator[int]:
-    """Yields those of some events, latest first, that concern a file since it was made. It may have had other names."""
+    """Yields the events among `places` (latest first) that concern one file. Follows the file back through its renames."""
     for at in places:
         event = case.events[at]
         source = event.content.decode(errors="replace") if event.kind == "rename" else None
@@ -140,7 +141,7 @@ def _follow_file(case: Case, places: Iterable[int], path: str | None) -> Iterato
 
 
 def describe_disk(case: Case, node: str, start_ns: int, end_ns: int) -> Iterator[str]:
-    """Says in the world's own words what a disk has done in a period, and the last failed sync before that."""
+    """Yields sentences that quote the world's notes about a node's disk in a period, and the last failed sync before it."""
     events = case.events
     notes = case.traffic.list_notes(node, -NEVER, end_ns, "disk")
     own = [at for at in notes if events[at].at_ns >= start_ns]

@@ -1,4 +1,4 @@
-"""Asks one question for each kind of failure. The answer is its decisive event.
+"""Finds the decisive event of a failure. Each kind of failure has its own analysis.
 
 | failure                | the decisive event                                                          |
 |------------------------|-----------------------------------------------------------------------------|
@@ -7,10 +7,11 @@
 | a lost or stale write  | the acknowledgement with too few copies, or the event that left too few     |
 | any other wrong answer | the message in which a node made it, however many others have passed it on  |
 
-The built-in store reports its own steps, so life/ asks more exact questions about it, also for siblings and convergence.
+The built-in store records its internal steps. So life/ can analyze it in more detail, including siblings and
+convergence.
 
-A question that the run cannot answer gives no event, and says why: a page that says less is better than one that
-misleads. Questions read the fields of the anomaly and of the capture, and never a sentence that sunder has written.
+If the run has too little evidence, an analysis returns no event and says why. A page that says less is better than one
+that misleads. The analyses read the fields of the anomaly and of the capture. They never parse sunder's own messages.
 """
 
 from collections.abc import Sequence
@@ -38,9 +39,10 @@ def examine(
     polls: Sequence[Event],
     lines: Sequence[Line],
 ) -> tuple[Case, Finding]:
-    """Returns what a run shows about the cause of an anomaly. `others` also make the run invalid.
+    """Returns what a run shows about the cause of an anomaly. `others` are the other anomalies that make the run invalid.
 
-    `polls` has the changes of the built-in store's real nodes. `lines` are those of the logs, for a run without a capture.
+    `polls` has the changes that real nodes of the built-in store have reported. `lines` has the lines of the log files,
+    for a run without a capture.
     """
     case = Case(run, anomaly, events, lines)
     return case, _find(case, polls, others)
@@ -59,7 +61,7 @@ def _find(case: Case, polls: Sequence[Event], others: Sequence[Anomaly]) -> Find
 
 
 def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) -> Finding:
-    """Adds the decisive event of a wrong answer that precedes a crash. A node often crashes because it detects such harm."""
+    """Adds the decisive event of a wrong answer that preceded the crash. A node often crashes because it detects such damage."""
     answered = (each for each in others if not each.node and each.kind not in outages.KINDS)
     cases = (Case(case.run, each, case.events) for each in islice(answered, OTHERS_MAX))
     findings = [_follow_value(each) for each in cases if each.wrong]
@@ -77,7 +79,7 @@ def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) 
 
 
 def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
-    """The built-in store records each step in the life of a key. Of any other database, only the bytes are known."""
+    """Analyzes a wrong value: from the recorded steps for the built-in store, and otherwise from the captured bytes."""
     life, mistake = follow_failure(case.run, case.anomaly, case.events, polls)
     if mistake and mistake.event is not None:
         event, others = case.events[mistake.event], [*mistake.others]

@@ -38,7 +38,7 @@ WITNESS_LINES_MAX, KINDS_MAX, ROWS_MIN = 18, 3, 10
 ERRORS_MAX, TEXT_MAX, BEGIN_NS_MAX = 100_000, 120, 1_000_000_000
 
 THREADLESS = ("FIN", "RST", "loss", "start", "disk", "stall", "hold", "note")
-"""No stack belongs to these kinds of events."""
+"""No thread of a node causes these kinds of events, so they have no stack."""
 
 _ERROR_LEVEL = re.compile(r"(?i).{0,20}\b(err|error|fatal|panic|crit|critical|severe)\b")
 
@@ -53,7 +53,7 @@ class Evidence:
     needs: Sequence[Needs] = ()
     environment: Mapping[str, Any] = field(default_factory=dict[str, Any])
     list_steps: Callable[[Focus], Sequence[Step]] = lambda focus: ()
-    """Returns the commands that look closer."""
+    """Returns the commands that the page suggests for further investigation."""
     polls: Sequence[Event] = field(default=(), kw_only=True)
     """The changes that real nodes of the built-in store have reported."""
     stacks: Sequence[Stacks] = ()
@@ -68,7 +68,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     witness: list[str]
     keys: list[str]
     values: list[str]
-    """Those of the witness, as they appear in messages."""
+    """The keys and values of the witness, as they appear in messages."""
     node: str
     at_ns: int
     """Where and when the decisive event happened. The node is "" if none stands out."""
@@ -81,14 +81,14 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     moment: Moment | None
     """Where a replay can take stacks."""
     stacks: Stacks | None
-    """None until a replay has tried that."""
+    """None until a replay has tried to take the stacks."""
     needs: list[str]
     """What experiments have shown. Empty without any."""
     needs_fault: bool
-    """Whether the first of these names a fault that a control has shown to be needed."""
+    """True if `needs` begins with a fault that a control experiment has shown to be necessary."""
     life: Life | None
     story: list[Row]
-    """Empty if the `life` has lanes."""
+    """The events around the decisive one. Empty if `life` has rows, which the page shows instead."""
     unusual: Comparison
     commands: list[Step]
 
@@ -96,7 +96,11 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
 def explain(
     run: RunData, anomaly: Anomaly, lines: Sequence[Line], evidence: Evidence, others: Sequence[Anomaly] = ()
 ) -> Explanation:
-    """`lines` are those of the logs. A capture has them too, with exact times. `others` also make the run invalid."""
+    """Builds the explanation of an anomaly.
+
+    `lines` has the lines of the log files. If the run has a capture, its lines are preferred, because their times are
+    exact. `others` are the other anomalies that make the run invalid.
+    """
     case, finding = decisive.examine(run, anomaly, others, evidence.events, evidence.polls, lines)
     needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
     faults = needs.select(run.faults) if needs else _list_near_faults(case, finding)
@@ -138,7 +142,7 @@ def explain(
 
 
 def find_moment(case: Case, finding: Finding) -> Moment | None:
-    """Returns where a replay finds the stacks for a finding. Returns None if no thread of a node has caused it."""
+    """Returns where a replay must stop to take the stacks for a finding. Returns None if no thread of a node caused the event."""
     if finding.event is None:
         return Moment(finding.node, finding.at_ns) if finding.is_hang and case.events else None
     event = case.events[finding.event]
@@ -178,7 +182,7 @@ def write_text(found: Explanation) -> Iterator[str]:
 
 
 def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
-    """Returns each time at which sunder has seen another node lead."""
+    """Returns the time and the node of each change of leader that sunder has observed."""
     seen = [(o.invoke.time, o.invoke.meta.get("leader")) for o in run.aside]
     with suppress(msgspec.ValidationError):
         seen += msgspec.convert(evidence.environment.get("leaders", ()), list[tuple[Time, str]])
@@ -187,12 +191,15 @@ def list_leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
 
 
 def _list_near_faults(case: Case, finding: Finding) -> list[FaultSpan]:
-    """Returns the faults that were active on the way to the decisive event. Without one, the way ends with the witness."""
+    """Returns the faults that were active between the first related event and the decisive event.
+
+    Without a decisive event, the period ends with the witness.
+    """
     shown = [case.events[at] for at in finding.events]
     times, losses_ns = [each.at_ns for each in shown], [each.at_ns for each in shown if each.kind == "loss"]
     times += (o.invoke.time for o in case.run.proof(case.anomaly) if o.process != NEMESIS)
     may_be_older = case.anomaly.node and finding.event is None and not finding.is_hang
-    if may_be_older:  # than the probe that saw it
+    if may_be_older:  # the failure may have begun before the probe that saw it
         return case.list_faults(case.start_ns, case.end_ns, case.anomaly.node)
     end_ns = case.end_ns if finding.event is None else max([finding.at_ns, *losses_ns])
     return case.list_faults(min([end_ns, *times]), end_ns)
@@ -207,7 +214,11 @@ def _find_begin_ns(case: Case, finding: Finding) -> int:
 
 
 def _compare_with_earlier(case: Case) -> Comparison:
-    """Without an earlier fault, nothing shows which lines are normal after one. Then only errors count."""
+    """Returns the kinds of log lines and client errors that are new in the anomaly's period.
+
+    If this period has faults, but no earlier fault was recorded, nothing shows which lines are normal after a fault.
+    Then only lines at error level count.
+    """
     run, events = case.run, case.events
     found = unusual.compare_with_earlier([*case.lines, *_list_errors(run)], case.start_ns, case.end_ns)
     starts = [each.start_ns for each in run.faults if each.injected and each.start_ns <= case.end_ns]
@@ -224,7 +235,7 @@ def _list_errors(run: RunData) -> Iterator[Line]:
 
 
 def _write_witness(anomaly: Anomaly, history: History) -> list[str]:
-    """A long witness first loses the relations between its operations."""
+    """Returns the witness as text. If it is too long, first omits the relations between its operations, and then cuts lines."""
     lines = witness_lines(anomaly, history)
     if len(lines) > WITNESS_LINES_MAX:
         lines = witness_lines(anomaly, history, proof=False)
@@ -232,7 +243,7 @@ def _write_witness(anomaly: Anomaly, history: History) -> list[str]:
 
 
 def _shorten(lines: list[str], lines_max: int) -> list[str]:
-    """Keeps both ends, and a line that is marked as decisive."""
+    """Cuts lines from the middle until `lines_max` are left. Keeps a line that is marked as decisive."""
     if len(lines) <= lines_max:
         return lines
     last = len(lines) - 1

@@ -1,4 +1,4 @@
-"""What experiments have shown about a failure. A run folder keeps that for each anomaly that was examined."""
+"""What experiments have shown about a failure. The run folder saves these results for each anomaly that was examined."""
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
@@ -15,41 +15,48 @@ from sunder.history.plural import count
 
 LISTED_MAX = 4
 FAILURES_MIN = 4
-"""A control must fail so often. If a fault makes no difference, chance then calls it needed less than once in 16 times."""
+"""The number of attempts with a fault that must fail, while none without it does, before the fault counts as needed.
+
+A fault that makes no difference passes this test by chance less than once in 16 times.
+"""
 
 
 class NeededFault(msgspec.Struct, frozen=True):
-    """A fault, and attempts with new random choices. Without the fault, none of as many attempts has failed."""
+    """A fault that the failure needs.
+
+    With the fault, `failed` of `attempts` replays with new random choices failed. Without it, none of the same number
+    failed.
+    """
 
     line: int
     """The history line at which the fault was injected."""
     failed: int
     attempts: int
     needs_loss: bool | None = None
-    """For a power loss: whether a kill in its place loses the failure too. None if that is unknown."""
+    """For a power loss: True if the failure disappears when a plain kill replaces it. None if that is unknown."""
 
 
 class Needs(msgspec.Struct, frozen=True, kw_only=True):
     """The results for one anomaly. Faults are named by their history lines."""
 
     anomaly: str
-    """Its message."""
+    """The anomaly's message."""
     attempts: int
     """0 if only shrinking has found these results."""
     settings: dict[str, str] = {}
-    """With the default of one of these, shrinking has lost the failure."""
+    """Settings that the failure may need: it disappeared when shrinking reset one of them to its default."""
     needed: list[NeededFault] = []
     unclear: list[int] = []
-    """Without one of these, the exact run passes. But no control has ruled out chance."""
+    """Faults without which the exact replay passes. That may be chance: no control experiment has confirmed it."""
     untested: list[int] = []
     needless: int = 0
-    """With so many faults fewer, a run has failed in the same way."""
+    """The number of faults that were removed from a run that still failed in the same way."""
     certain_ns: Time | None = None
-    """From this time of the run on, new random choices keep the failure in each attempt."""
+    """The time after which the failure seems inevitable: every attempt with new random choices from then on has failed."""
     pins: Annotated[list[str], msgspec.Meta(max_length=10)] = []
     """For a rare failure, the random choices that it needs."""
     shows_on_ext4: bool | None = None
-    """Known only if a power loss has lost more than ext4 can."""
+    """Whether the failure also occurs with ext4's guarantees. None unless a power loss has lost more data than ext4 can lose."""
 
     def select(self, faults: Sequence[FaultSpan]) -> list[FaultSpan]:
         """Returns the faults that may matter. Those with the best evidence come last."""

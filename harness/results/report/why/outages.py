@@ -36,10 +36,10 @@ KINDS = frozenset(
 """The anomalies in which the cluster or a node does not serve."""
 
 SILENCE_NS, UNANSWERED_MIN = 1_000_000_000, 2
-"""A node is silent if it sends nothing for this long, although so many messages reach it."""
+"""A node is silent if it sends nothing for SILENCE_NS, although at least UNANSWERED_MIN messages reach it."""
 ERRORS_MAX, EXCHANGES_MAX, REPEATS_MIN, NODES_MAX = 2, 3, 3, 3
 LIVELOCK_MIN, USUAL_MIN = 10, 10
-"""A livelock repeats so often. So many earlier exchanges are needed to know the usual ones."""
+"""A livelock repeats a message at least LIVELOCK_MIN times. It takes USUAL_MIN earlier exchanges to know what is normal."""
 
 _ADDRESS = re.compile(r"\d+\.\d+\.\d+\.\d+")
 
@@ -59,7 +59,7 @@ class Exchange(NamedTuple):
 
 
 def find(case: Case) -> Finding:
-    """Finds the node that hangs. If all of them still talk, an error that only one repeats is decisive."""
+    """Finds the node that hangs. If no node is silent, looks for an error that only one node logs repeatedly."""
     start_ns, end_ns = _find_period(case)
     errors = _list_errors(case, start_ns, end_ns)
     said = [_describe_error(each) for each in errors]
@@ -97,7 +97,8 @@ def _find_hang(case: Case, start_ns: int, end_ns: int) -> Finding | None:
     ]
     what = "sent nothing"
     if not silent:
-        # A node also keeps its clients waiting if it waits for others, so this tells only if it is alone.
+        # A node also keeps its clients waiting while it waits for other nodes. So silence towards clients counts only
+        # if exactly one node shows it.
         silent = [
             each for node in nodes if (each := _find_silence(case, node, start_ns, end_ns, to_clients=True))
         ]
@@ -170,7 +171,7 @@ def _describe_error(lines: list[Line]) -> str:
 
 
 def _find_error(case: Case, errors: list[list[Line]]) -> Finding:
-    """Returns the commonest error, if one node logs it about itself. One that names a peer may be the peer's fault."""
+    """Blames the commonest error, if only one node logs it and it names no peer. An error that names a peer may be the peer's fault."""
     if not errors or len({each.node for each in errors[0]}) > 1:
         return Finding(node=case.anomaly.node)
     line, events = errors[0][-1], case.events

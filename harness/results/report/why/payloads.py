@@ -1,7 +1,8 @@
-"""Makes bytes legible without knowing their protocol.
+"""Turns bytes into readable text without knowing their protocol.
 
 It tries common encodings, and accepts one only if it accounts for every byte: HTTP/1 and HTTP/2, text, MessagePack and
-Protocol Buffers. In other bytes, it looks for such messages behind their lengths, and for words. All of this is a guess.
+Protocol Buffers. If none fits, it looks for length-prefixed messages within the bytes, and for words. All of this is a
+guess.
 """
 
 import base64
@@ -129,9 +130,10 @@ def _read_message(content: bytes, depth: int) -> str:
 
 
 def _read_message_pack(content: bytes) -> list[Any]:
-    """Returns the values of MessagePack that follow one another, as a type, a header and a body do in RPC.
+    """Decodes a sequence of MessagePack values, such as the type, header and body of an RPC. Returns [] if the bytes are not one.
 
-    Many bytes are valid as small numbers. So one of several values must be a map with names.
+    Many arbitrary bytes are valid MessagePack for small numbers. So a sequence of several values counts only if it
+    contains a map with string keys.
     """
     is_single = b"\x81" <= content[:1] <= b"\x9f"  # a short map or array
     for number in range(1, VALUES_MAX if _NAMED_MAP.search(content) else 1 + is_single):
@@ -151,7 +153,7 @@ def _is_set(value: int | bytes) -> bool:
 
 
 def _read_fields(stream: Iterator[int]) -> Iterator[tuple[int, int | bytes]]:
-    """Yields the fields of a message of Protocol Buffers. Raises ValueError if it is none."""
+    """Yields the fields of a Protocol Buffers message. Raises ValueError if the bytes are not such a message."""
     for first in stream:
         number, kind = divmod(first if first < 128 else first - 128 + (_read_varint(stream) << 7), 8)
         if not 0 < number < 2_048 or kind not in (0, 1, 2, 5):
@@ -197,7 +199,10 @@ def _quote(text: str) -> str:
 
 
 def _split_at_lengths(content: bytes, depth: int) -> Iterator[str]:
-    """Finds the messages that follow their length, which may have either byte order, and four more bytes after it."""
+    """Yields text for the length-prefixed messages in the bytes, and for the words between them.
+
+    The length has four bytes, in either byte order. Four more bytes may lie between it and the message.
+    """
     done = 0
     for at in (each.start() for each in islice(_LENGTH.finditer(content), LENGTHS_MAX)):
         size = min(int.from_bytes(content[at : at + 4]), int.from_bytes(content[at : at + 4], "little"))
@@ -216,7 +221,7 @@ def _find_words(content: bytes) -> str:
     done = 0
     while word := _WORD.search(content, done):
         start, end = word.span()
-        # A word that follows its length ends there, even if the next byte looks like a letter.
+        # A length-prefixed word ends where its length says, even if the next byte looks like a letter.
         length = content[start - 1] if start else 0
         length -= _SHORT_STRING if length > _SHORT_STRING else 0
         if length >= 2 and 0 < end - start - length <= GLUED_BYTES_MAX:

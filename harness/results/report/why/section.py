@@ -31,7 +31,7 @@ UNTESTED = "No experiment has run yet. `sunder explain` runs some, and adds thei
 
 
 def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
-    """`logs` follow the diagram."""
+    """Returns the section as HTML. `logs` is inserted after the diagram."""
     needs = _list_facts(found.needs) or el("p", format_message(UNTESTED), class_="hint")
     return titled_section(
         "Why",
@@ -130,7 +130,7 @@ def _draw_row(row: Row, lifelines: dict[str, int], text: list[Content]) -> Marku
 
 
 def _mark(text: str, found: Explanation) -> list[Content]:
-    """Marks values only beside a key, because numbers are common."""
+    """Highlights the witness's keys and values in a text. Skips a text without a key, because a number may match by chance."""
     parts = (
         match_words([*found.keys, *found.values]).split(text)
         if match_words(found.keys).search(text)

@@ -29,9 +29,9 @@ class Moment(msgspec.Struct, frozen=True):
     node: str
     at_ns: Time
     event: Number | None = None
-    """The place of an event in the capture. Without one, all threads count."""
+    """The index of an event in the capture. If it is None, the replay takes the stacks of all threads."""
     offset: Number = 0
-    """The decisive byte of its content. Several writes to a pipe may make one event."""
+    """The offset of the decisive byte in the event's content. One event may combine several writes to a pipe."""
 
 
 class Frame(msgspec.Struct, frozen=True):
@@ -47,7 +47,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 Frames = Annotated[tuple[Frame, ...], msgspec.Meta(max_length=FRAMES_MAX + 1)]
-"""The innermost comes first. A longer stack keeps FRAMES_MAX of them, and its outermost."""
+"""The innermost frame comes first. A longer stack is cut to its FRAMES_MAX innermost frames and its outermost one."""
 
 
 class Thread(NamedTuple):
@@ -56,7 +56,7 @@ class Thread(NamedTuple):
     own: tuple[Frame, ...]
     """The frames of the database's own code."""
     library: tuple[Frame, ...] = ()
-    """The frames that the innermost of them has called. Without own frames, it is the whole stack."""
+    """The library frames that the innermost frame of `own` has called. If `own` is empty, this is the whole stack."""
     state: str = ""
     """Such as `waits for a lock`."""
     is_cause: bool = False
@@ -78,12 +78,12 @@ class Stacks(msgspec.Struct, frozen=True):
     frames: Frames = ()
     """The frames of the database's own code in the thread that causes the event."""
     library: Frames = ()
-    """Without such frames, those of its libraries."""
+    """If `frames` is empty, the library frames of that thread."""
     functions: Annotated[tuple[str, ...], msgspec.Meta(max_length=FUNCTIONS_MAX + 1)] = ()
-    """Without such frames, the last own functions that any thread has entered in that instant, by their first calls."""
+    """If `frames` is empty, the last functions of the database that any thread entered in that instant, in order of first call."""
     groups: Annotated[list[Group], msgspec.Meta(max_length=GROUPS_MAX)] = []
     omitted: Number = 0
-    """How many more threads are in the database's own code."""
+    """How many threads in the database's own code are not covered by `groups`."""
     lacks: str = ""
     """Says what is missing, and what to do. A command has a line of its own."""
     may_improve: bool = False
@@ -119,7 +119,7 @@ class Stacks(msgspec.Struct, frozen=True):
 
 
 def _chain(frames: Sequence[Frame], lines_max: int, prefix: str = "") -> list[str]:
-    """Writes each frame before its caller. If they do not fit, it leaves out those next to the outermost."""
+    """Formats a stack, innermost frame first. If it does not fit, omits outer frames, but keeps the outermost one."""
     names = [*map(str, frames)]
     for kept in range(min(len(names), FRAMES_MAX), 0, -1):
         shown = names if kept == len(names) else [*names[: max(kept - 1, 1)], "…", names[-1]]
@@ -141,7 +141,7 @@ def _trim(frames: tuple[Frame, ...]) -> tuple[Frame, ...]:
 def summarize(
     moment: Moment, program: str, threads: Sequence[Thread], functions: Sequence[str] = ()
 ) -> Stacks:
-    """Keeps the stack of the thread that causes the event. Without an event, it groups those in the database's own code."""
+    """Returns the stack of the thread that caused the event. Without an event, groups the threads in the database's own code."""
     if moment.event is None:
         counts = Counter((each.state, _trim(each.own), each.waits_for_lock) for each in threads if each.own)
         groups = _choose([Group(n, *alike) for alike, n in counts.most_common()])
@@ -157,9 +157,11 @@ def summarize(
 
 
 def _choose(groups: Sequence[Group]) -> list[Group]:
-    """Returns the most common groups, and the rare ones that may hold them up. `groups` begins with the most common.
+    """Returns the most common groups of threads, and the rare ones that may be blocking them.
 
-    The holder of a lock often runs a function in which others wait for it, and an idle loop has few frames.
+    `groups` begins with the most common. Among the rare groups, it prefers those inside a function in which other
+    threads wait for a lock, because the holder of the lock is often there. It also prefers deep stacks, because an idle
+    loop has few frames.
     """
     contested = {each.frames[0].function for each in groups if each.waits_for_lock}
     common = [each for each in groups[:COMMON_GROUPS] if each.count > 1]

@@ -1,4 +1,4 @@
-"""Chooses the few events around the decisive one, and puts them into one order of time."""
+"""Builds the story: a timeline of the few events that matter around the decisive one."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from sunder.history.op import NEMESIS, PROBE
 from sunder.history.plural import count
 
 LATE_NS = 20_000_000
-"""A message that takes longer stands where it arrives."""
+"""A message that takes longer than this is shown at the time of its arrival, instead of the time at which it was sent."""
 RECENT_NS = 1_000_000_000
 STOPS = ("kill", "power")
 WITNESS_MAX, FAULTS_MAX, LEADERS_MAX, LINES_MAX, RARE_MAX, HELD_MAX = 6, 4, 3, 4, 3, 4
@@ -50,7 +50,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Story:
-    """`faults` are those that matter. `leaders` has each time at which a new one was seen."""
+    """Chooses the rows of the timeline. `faults` has the relevant faults, and `leaders` the time and node of each new leader."""
 
     def __init__(
         self, case: Case, finding: Finding, faults: Sequence[FaultSpan], leaders: Sequence[tuple[int, str]]
@@ -61,7 +61,7 @@ class Story:
         """The place of each row in the capture, or in the history."""
 
     def list_rows(self, unusual: Container[str], rows_max: int) -> list[Row]:
-        """Returns the most telling events in order of time. `unusual` has the templates that only this run has."""
+        """Returns the most relevant events in order of time. `unusual` has the templates of the log lines that count as unusual."""
         case, finding = self._case, self._finding
         rare = [*self._list_rare()]
         decisive = self._list_events([] if finding.event is None else [finding.event])
@@ -112,7 +112,7 @@ class Story:
 
     def _list_faults(self) -> Iterator[Row]:
         for each in reversed(self._faults):
-            # The node lives until the hold ends.
+            # A fault at a failpoint may first hold the node. The node then stays alive until the hold ends.
             held_ns = integer(mapping(each.after).get("held_ns")) if "-at-" in each.fault else 0
             is_held = each.fault.startswith("hold")
             at_ns = each.start_ns + (0 if is_held else max(0, held_ns or 0))
@@ -128,7 +128,7 @@ class Story:
             yield Row(at_ns, "leader", node, "is seen to lead")
 
     def _list_lines(self, unusual: Container[str]) -> Iterator[Row]:
-        """Yields the first unusual log lines, and the last ones of the decisive node. Says a repetition once."""
+        """Yields the first unusual log lines, and the last lines of the decisive node. A repeated line gets only one row."""
         case, finding = self._case, self._finding
         start_ns = min((each.start_ns for each in self._faults), default=case.start_ns)
         earlier = [each for each in case.lines if min(start_ns, finding.at_ns) <= each.at_ns <= case.end_ns]
@@ -162,7 +162,9 @@ class Story:
                     yield from (hold, *islice(writes, HELD_MAX))
 
     def _list_rare(self) -> Iterator[int]:
-        """Yields the last rare requests of the decisive node and of those that it has heard, such as votes, with replies.
+        """Yields rare requests, such as votes, from shortly before the decisive event, each with its reply.
+
+        It considers the decisive node, and the nodes that sent it a message of the finding.
 
         A request with one key is left out, because a node has only passed it on for a client.
         """
@@ -182,7 +184,10 @@ class Story:
             yield from (each for each in (at, traffic.find_reply(at)) if each is not None)
 
     def _list_restarts(self, shown: Sequence[int]) -> Iterator[int]:
-        """Yields the last restart of each node that lies between its events, unless a fault in the story shows it."""
+        """Yields each node's last restart, if it lies between the node's first shown event and the decisive event.
+
+        Skips a node whose restart is already explained by a kill or a power loss in the story.
+        """
         if (end := self._finding.event) is None:
             return
         events = self._events
@@ -251,7 +256,10 @@ class Story:
 
 
 def _compare_page(events: Sequence[Event], at: int) -> str:
-    """Says how a page differs from the most similar recent one of its file. Many databases move a page to change it."""
+    """Says how a written page differs from the most similar recent page of the same file, at any offset.
+
+    Many databases write a changed page to a new place.
+    """
     new = events[at]
     if (size := len(new.content)) % SECTOR_BYTES or not 0 < size <= payloads.BYTES_MAX:
         return ""

@@ -1,6 +1,7 @@
 """Answers questions about a capture: which message was a request, which one its reply, and what led to it.
 
-An event is named by its place in the capture. No protocol is known here, so a key or value counts only where it is legible.
+An event is given as its index in the capture. This module knows no protocol, so it finds a key or a value only where
+that appears as readable text.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from sunder.history.history import NEVER, Operation
 from sunder.history.plural import count
 
 SEARCHED_MAX, SAMPLE_MAX = 2_000, 5_000
-"""A search decodes at most so many events, and a count of shapes takes a sample of this size."""
+"""A search decodes at most SEARCHED_MAX events. Statistics of message types use a sample of SAMPLE_MAX."""
 REACTION_NS = 60_000_000
 """A node that runs reacts to its input within this time, even after a stall."""
 STEPS_MAX, FAILURE_MAX = 12, 120
@@ -30,11 +31,15 @@ RARE_SHARE = 0.2
 """A type of message is rare if the commonest one is five times as frequent."""
 
 Span = tuple[str, int, int]
-"""A node, and the times at which something has begun and ended there."""
+"""A node, and the start and end of a period on it."""
 
 
 class Traffic:
-    """`events` are in order of time. During the `pauses`, input waits for its node. `decode` is the database's own."""
+    """Queries over the events of a capture, which must be in order of time.
+
+    `pauses` has the periods in which a node was paused, and its input had to wait. `decode` is the database's own
+    decoder.
+    """
 
     def __init__(
         self,
@@ -55,7 +60,7 @@ class Traffic:
             try:
                 if text := self._decode(event.content):
                     return text
-            except Exception as problem:  # it also gets parts of messages, and files that it does not know
+            except Exception as problem:  # the decoder also gets partial messages and unknown files
                 self._failures += 1
                 self._first_failure = self._first_failure or format_exception_only(problem)[-1].strip()
         return payloads.describe(event.content)
@@ -156,7 +161,7 @@ class Traffic:
         return next((at for at in later if self._is_reverse(request, at)), None)
 
     def find_question(self, reply: int) -> int | None:
-        """Does the opposite of `find_reply`. The later parts of a stream answer nothing."""
+        """Returns the request that a reply answers: the inverse of `find_reply`. Returns None for the later parts of a stream."""
         route, earlier = (
             self.events[reply].route,
             range(reply)[::-1][:SEARCHED_MAX] if self.is_reply(reply) else (),
@@ -167,11 +172,11 @@ class Traffic:
         return None if last is None or self.events[last].route == route else last
 
     def add_questions(self, messages: Iterable[int]) -> list[int]:
-        """Returns some messages, and after each reply the request that it answers."""
+        """Returns the messages, with each reply followed by the request that it answers."""
         return [each for at in messages for each in (at, self.find_question(at)) if each is not None]
 
     def is_reply(self, at: int) -> bool:
-        """Only a server replies, and its port is the lower one."""
+        """Whether a message goes from a server to its client. The side with the lower port is taken to be the server."""
         return (route := self.events[at].route) is not None and route[0][1] < route[1][1]
 
     def _is_reverse(self, one: int, other: int) -> bool:
@@ -186,7 +191,11 @@ class Traffic:
     # What happened before what
 
     def list_arrivals(self, node: str, start_ns: int, end_ns: int) -> list[int]:
-        """Returns the last messages of other nodes that have reached a node in a period. After a pause, all that waited."""
+        """Returns the last messages from other nodes that reached a node in a period.
+
+        If the node resumed from a pause in this period or just before it, includes the messages that arrived during the
+        pause.
+        """
         for paused, begin_ns, resume_ns in self._pauses:
             if paused == node and start_ns - REACTION_NS <= resume_ns <= end_ns:
                 start_ns = min(start_ns, begin_ns)
@@ -213,7 +222,10 @@ class Traffic:
         )
 
     def list_inputs(self, node: str, at_ns: int) -> list[int]:
-        """Returns what a node has received last before it acts at this time. After a pause, that is all that has waited."""
+        """Returns the last inputs of a node before `at_ns`: messages from other nodes, or completed syncs.
+
+        If the node has just resumed from a pause, includes all inputs that arrived during the pause.
+        """
         arrivals, since_ns = self._list_completions(node), at_ns - REACTION_NS
         end = bisect_right(arrivals, (at_ns, NEVER))
         latest = (each for each in arrivals[max(0, end - SEARCHED_MAX) : end][::-1] if each[0] >= since_ns)
@@ -232,7 +244,7 @@ class Traffic:
         return [at for at in outer if self.read_arrival_ns(at) <= at_ns]
 
     def list_heard(self, node: str, at_ns: int) -> list[int]:
-        """Returns the messages among the last inputs. If the node has waited for a sync, returns those that came before."""
+        """Returns the messages that a node last received before `at_ns`. If its last input was a sync, looks before that sync."""
         for _ in range(STEPS_MAX):
             inputs = self.list_inputs(node, at_ns)
             if (heard := [*filter(self.is_between_nodes, inputs)]) or not inputs:
@@ -243,13 +255,13 @@ class Traffic:
     # Patterns
 
     def find_shape(self, at: int) -> str:
-        """Returns what all messages of one type have in common. A first number counts, because it is often the type."""
+        """Returns a text that is the same for all messages of one type. It keeps a leading number, which is often the type."""
         text = self.describe(at)
         first = re.match(r"[\[{](?:\d+:)?\d+", text)
         return first[0] if first else generalize(text[:100])[:20]
 
     def list_rare(self, places: Iterable[int]) -> list[int]:
-        """Returns those of some requests between nodes whose type is rare in the run, such as votes. The rarest come first."""
+        """Returns the requests between nodes among `places` whose type is rare in the run, such as votes. The rarest come first."""
         requests = [*filter(self._is_delivered_request, range(len(self.events)))]
         shapes = Counter(map(self.find_shape, requests[:: 1 + len(requests) // SAMPLE_MAX]))
         rare_max = RARE_SHARE * max(shapes.values(), default=0)
@@ -267,13 +279,13 @@ def name_file(path: str) -> str:
 
 
 def match_words(words: Iterable[str]) -> re.Pattern[str]:
-    """Returns a pattern for whole words. Numbers of fields, and parts of addresses, times and hex, are none."""
+    """Returns a pattern that matches any of the words as a whole. It skips field numbers, and parts of addresses, times and hex."""
     choices = "|".join(map(re.escape, sorted(words))) or "(?!)"
     return re.compile(rf"(?<![\w<…])(?<!\d\.)(?<!^\()({choices})(?![\w>…]|[-.:][\w\"{{<])")
 
 
 def shorten(text: str, keys: Iterable[str], values: Iterable[str], limit: int) -> str:
-    """Cuts a text, but keeps its beginning, and the first of the values that follows one of the keys."""
+    """Cuts a text to `limit` characters. Keeps its beginning, and the first of `values` that follows one of `keys`."""
     if key := match_words(keys).search(text):
         found = match_words(values).search(text, key.end()) or key
         if len(text) > limit and found.end() > limit * 3 // 4:

@@ -47,7 +47,7 @@ class Pattern:
         return len({*self._any_key.findall(content)})
 
     def locate(self, content: bytes) -> list[tuple[int, int]]:
-        """Returns the start of each such key, and the end of its value. A large value ends with its padding."""
+        """Returns the span of each match, from the start of the key to the end of its value. A large value includes its padding."""
         found: list[tuple[int, int]] = []
         for start, end in self._find_keys(content):
             other = self._any_key.search(content, end, end + GAP_BYTES_MAX)
@@ -71,7 +71,7 @@ class Pattern:
 
 
 def _has_length(content: bytes, start: int, end: int) -> bool:
-    """Whether the length precedes a word, as in most binary formats. Then the next byte may look like a letter."""
+    """Whether the byte before a word is its length, as in most binary formats. The word then ends even if a letter follows."""
     return start > 0 and content[start - 1] in (end - start, 0xA0 + end - start)  # the latter is MessagePack
 
 

@@ -1,7 +1,7 @@
 """The life of a key in the built-in store: its versions, what each replica held, and the event that went wrong.
 
 The history says which write replaced which. The steps of the nodes (store/steps.py) say what they stored. A step that
-contradicts the history is a mistake of the store.
+contradicts the history is a mistake of the store. The page draws each replica as a lane: a timeline of what it held.
 
 following    puts the parts together, for a red run or for a green one
 subject      finds the key and the write that an anomaly is about

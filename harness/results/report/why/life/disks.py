@@ -15,11 +15,14 @@ from sunder.store.replica import pack_payload
 from sunder.store.steps import HintStored, Started
 
 SYNCS_MIN = 10
-"""Only a few syncs come before that of a new change: one that is under way, and those for a new file or a merge."""
+"""After this many completed syncs, a change should be durable.
+
+Only a few syncs can precede the sync of a new change: one that is in progress, and those for a new file or a merge.
+"""
 
 
 class Saved(NamedTuple):
-    """The places of the first write with a record, and of the first successful sync after it."""
+    """The event indexes of the first file write that contains a record, and of the first successful sync after it."""
 
     write: int | None = None
     sync: int | None = None
@@ -27,7 +30,7 @@ class Saved(NamedTuple):
 
 
 def follow_saving(lanes: Lanes, moment: Moment) -> Saved:
-    """Returns how the process has saved the record that it got at this moment."""
+    """Returns when the node's process wrote and synced the record that it got at this moment."""
     events, write = lanes.events, None
     starts = (e.place for e in lanes.moments if isinstance(e.step, Started) and e.node == moment.node)
     end = next((each for each in starts if each > moment.place), len(events))
@@ -41,7 +44,11 @@ def follow_saving(lanes: Lanes, moment: Moment) -> Saved:
 
 
 def follow_files(lanes: Lanes, since: Moment, start: Moment) -> tuple[set[str], int | None]:
-    """Returns the files that may have the change of a moment when a node starts, and the event that has destroyed its last copy."""
+    """Follows the change made at `since` through a node's files, until the node restarts at `start`.
+
+    Returns the files that may still contain the change. If there are none, also returns the event that destroyed its
+    last copy.
+    """
     files, wanted, destroyed = dict[str, int](), _pack(lanes, since), None
     for at, event in _list_own(lanes.events, start.node, range(since.place, start.place)):
         had_any = bool(files)
@@ -60,7 +67,7 @@ def follow_files(lanes: Lanes, since: Moment, start: Moment) -> tuple[set[str], 
 def find_unsynced_name(
     events: Sequence[Event], start: Moment, files: Collection[str], until_ns: int
 ) -> int | None:
-    """Returns the creation of the only one of these files, if the node has not synced its directory by this time."""
+    """Returns the event that created the file, if `files` has exactly one, and its directory was not synced by `until_ns`."""
     for at, event in _list_own(events, start.node, range(start.place)[::-1]) if len(files) == 1 else ():
         if event.kind == "open" and event.target in files:
             return at

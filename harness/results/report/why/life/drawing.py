@@ -51,7 +51,7 @@ def _shorten_clocks(boxes: Sequence[Box]) -> Sequence[Box]:
 
 
 def _draw_wide(boxes: Sequence[Box]) -> Markup:
-    """Each box stands to the right of its parents. An arrow follows the track of its parent, which stays free for it."""
+    """Lays out the boxes left to right, each after its parents. An arrow runs along its parent's row, which is kept free for it."""
     columns: list[int] = []
     for box in boxes:
         parents = box.parents or (range(len(columns)) if box.tone == "reply" else ())
@@ -172,7 +172,7 @@ def _draw_row(earlier: Row, row: Row, places: dict[str, float]) -> Markup:
 
 
 def _draw_shapes(earlier: Row, row: Row, places: dict[str, float]) -> Iterator[Markup]:
-    """Places are percentages of the width, so that the lanes can shrink on a phone."""
+    """Yields the SVG shapes of one row. Positions are percentages of the width, so that the lanes can shrink on a phone."""
     share = 100 / len(places)
     for node, x in places.items():
         is_upper, is_lower = (

@@ -39,9 +39,10 @@ INCOMPLETE = "The capture lacks a part of this key's life, so no step of it coun
 def follow_failure(
     run: RunData, anomaly: Anomaly, events: Sequence[Event], polls: Sequence[Event] = ()
 ) -> tuple[Life | None, Mistake | None]:
-    """Returns the life of the anomaly's key, and its decisive event. Without `events`, there is no such event.
+    """Returns the life of the anomaly's key, and the mistake that explains the anomaly.
 
-    `polls` has the changes that real nodes have reported.
+    Without a capture (`events`), the mistake names no decisive event. The life then comes from `polls`, the changes
+    that real nodes have reported.
     """
     history, proof = run.history, run.proof(anomaly)
     if not history.header.has_quorums or not proof:
@@ -117,7 +118,7 @@ def follow_siblings(history: History) -> Life | None:
 
 
 def _find_violation(events: Sequence[Event], proof: Sequence[Operation]) -> tuple[str, int] | None:
-    """Returns the kind of the broken invariant in a proof, and the place of its step."""
+    """If the proof has a broken invariant, returns its kind and the event index of its `Violated` step."""
     for probe in (op for op in proof if op.f == "invariant"):
         if (kind := mapping(probe.value).get("kind")) == "low-horizon":
             continue  # the simulator checks this while a node claims something else
@@ -128,7 +129,7 @@ def _find_violation(events: Sequence[Event], proof: Sequence[Operation]) -> tupl
 
 
 def _place_claim(trail: Trail, claimed: Mistake, place: int) -> Mistake:
-    """Marks the step in which a node has claimed an invariant, if the key has one. Its stack is the same."""
+    """Points the mistake at the key's step in which the node claimed the invariant, if there is one. Both have the same stack."""
     event = trail.lanes.events[place]
     own = [e for e in trail.moments if e.node == event.node and e.at_ns == event.at_ns and e.place < place]
     if not own:
@@ -160,7 +161,8 @@ def _find_trail(
         return None
     lanes = Lanes(history, key, events or list_changes(polls, f"{PREFIX}{key}"), is_exact=bool(events))
     subject = find_subject(graphs[key], list_requests(history, proof), end_ns)
-    if subject.write and any(op.f == "invariant" for op in proof):  # it names all values of a record
+    # A broken invariant names all values of a record.
+    if subject.write and any(op.f == "invariant" for op in proof):
         puts = [op for op in proof[::-1] if op.f == "put"]
         trails = (Trail(lanes, replace(subject, write=each)) for each in puts or [subject.write])
         return min(trails, key=lambda each: len(list_durable_copies(each, end_ns)))
@@ -170,7 +172,7 @@ def _find_trail(
 
 
 def _find_lacked_write(lanes: Lanes, subject: Subject, before_ns: int) -> Subject:
-    """Finds a write from before this time that one replica has, and another lacks."""
+    """Returns the subject for a write that ended by `before_ns`, and that one replica has but another lacks."""
     own, state = subject.graph, lanes.find_state(subject.end_ns)
     writes = [
         op

@@ -22,7 +22,10 @@ Clocks = Callable[[Any], tuple[str, str]]
 def draw_failure(
     history: History, subject: Subject, label: str, write_clock: Clocks, more: Iterable[Any]
 ) -> list[Box]:
-    """`label` says what is wrong with the subject's write, and `more` has further values that matter."""
+    """Returns the boxes of the version graph for a failure.
+
+    `label` says what is wrong with the subject's write. `more` has further values to include.
+    """
     import networkx  # takes long to load
 
     from sunder.checkers import graphs
@@ -60,7 +63,7 @@ def draw_siblings(graph: Graph, seen: Operation) -> list[Box]:
     """Shows the siblings in a reply, and the first acknowledged writes that have replaced them."""
     siblings = [each for each in list_shown(seen, graph.key) or () if each in graph.puts]
     later = [graph.replacing_writes[each] for each in siblings if each in graph.replacing_writes]
-    # The one that came last has ended the conflict.
+    # The replacing write that completed last has resolved the conflict.
     resolving = sorted(later, key=lambda op: op.end)[-1:]
     writes = [*(graph.puts[each] for each in siblings[: VERSIONS_MAX - 1]), *resolving]
     return _draw(graph, writes, seen, {}, lambda value: ("", ""))

@@ -1,4 +1,4 @@
-"""Replays the steps of one key, and knows what each node held at each moment."""
+"""Replays the recorded steps of one key, to compute what each node held at each moment. A node's timeline is its lane."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from sunder.store.versions import EMPTY, Record, Version
 from sunder.workloads.body import id_of
 
 MOMENTS_MAX, HINTS_MAX, NODES_MAX = 30_000, 500, 12
-"""The lanes end when a key has more steps, or a node has more hints for it. They show only so many nodes."""
+"""The replay stops after MOMENTS_MAX steps, or when a node has over HINTS_MAX hints for the key. It covers NODES_MAX nodes."""
 VALUES_MAX, ENTRIES_MAX = 4, 6
 
 _ID = re.compile(rb'{"id":(\d{1,18})[,}]')
 
 
 class Held(NamedTuple):
-    """What one node has for a key. Each hint has its target."""
+    """What one node stores for a key: its own record, and its hints as pairs of target node and record."""
 
     record: Record = EMPTY
     hints: tuple[tuple[str, Record], ...] = ()
@@ -41,7 +41,10 @@ class Held(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class Moment:
-    """One step. `place` is that of its event, and `before` and `after` have the nodes whose state is known."""
+    """One step of a node, with what all nodes held before and after it.
+
+    `place` is the index of the step's event. `before` and `after` omit the nodes whose state is unknown.
+    """
 
     place: int
     at_ns: int
@@ -61,7 +64,7 @@ class Moment:
 
 
 def list_steps(events: Sequence[Event], part: bytes = b"") -> Iterator[tuple[int, Event, AnyStep]]:
-    """Yields the steps that contain these bytes, and all starts. Skips those that are damaged."""
+    """Yields the steps whose encoding contains `part`, and all `Started` steps. Skips steps that cannot be decoded."""
     for place, event in enumerate(events):
         if event.kind == "step" and (part in event.content or event.content[2:9] == b"Started"):
             with suppress(msgspec.DecodeError, RecursionError, ValueError):
@@ -69,7 +72,7 @@ def list_steps(events: Sequence[Event], part: bytes = b"") -> Iterator[tuple[int
 
 
 def decode(encoded: bytes) -> Record:
-    """Returns an empty record for damaged bytes, too."""
+    """Decodes a record. Returns the empty record if the bytes are empty or damaged."""
     try:
         return versions.decode(encoded) if encoded else EMPTY
     except (msgspec.DecodeError, RecursionError):
@@ -77,7 +80,7 @@ def decode(encoded: bytes) -> Record:
 
 
 def name_version(version: Version) -> int | str:
-    """Returns the id of a value. Real nodes show only its first bytes."""
+    """Returns the id of a version's value, or "tombstone". Real nodes report only the first bytes of a value."""
     if version.deleted:
         return "tombstone"
     return int(found[1]) if (found := _ID.match(version.body)) else id_of(version.body)
@@ -92,7 +95,7 @@ class Lanes:
 
     def __init__(self, history: History, key: Any, events: Sequence[Event], *, is_exact: bool = True) -> None:
         self.is_exact = is_exact
-        """False for the changes that real nodes have reported."""
+        """False if the steps come from polls of real nodes, and not from a capture."""
         self.history, self.events = history, events
         self.key = f"{PREFIX}{key}".encode(errors="replace")
         self.is_lww = history.once(order_of).startswith("lww")
@@ -115,7 +118,8 @@ class Lanes:
                 continue
             if isinstance(step, Started):
                 self.token_ranges = step.token_ranges
-                if event.node not in state and event.at_ns >= 0:  # a full capture has lost its earlier state
+                # A restart of a node without a known state means that the capture has lost its beginning.
+                if event.node not in state and event.at_ns >= 0:
                     continue
             elif step.key != self.key:
                 continue
@@ -213,7 +217,7 @@ class Trail:
         return newest.deleted or (put is not None and put.end > write.index and newest != rival)
 
     def covers(self, record: Record, value: Any) -> bool:
-        """Whether the clock of a record claims that it knows a value."""
+        """Whether the vector clock of a record covers the dot of a value."""
         _, version = self.lanes.first_records.get(value, (None, None))
         return (
             version is not None and versions.counters(record.clock).get(version.actor, 0) >= version.counter
@@ -228,13 +232,13 @@ class Trail:
         return {node: copy for node, held in sorted(state.items()) if (copy := self.find_copy(held))}
 
     def is_gain(self, moment: Moment) -> bool:
-        """Whether a node gets the write as a record, or gets its first hint with it for a target."""
+        """Whether this step gives the node the write: in its record, or in its first hint with the write for some target."""
         if isinstance(step := moment.step, HintStored):
             return self.has(moment.record) and not self.is_hinted(moment.was, step.target)
         return self.has(moment.now.record) and not self.has(moment.was.record)
 
     def is_loss(self, moment: Moment) -> bool:
-        """Whether a node loses the write as a record, or loses its last hint with it for a target."""
+        """Whether this step takes the write from the node: from its record, or from its last hint with the write for some target."""
         was, now = moment.was, moment.now
         if self.has(was.record) and not self.has(now.record):
             # A truncated clock cannot show that a delete has covered the value.

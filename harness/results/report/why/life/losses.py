@@ -28,7 +28,7 @@ LOSSES_MAX = 50
 
 
 def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
-    """Finds an overwrite, a removal or a restart that is wrong, whatever has happened later."""
+    """Finds an overwrite, a removal or a restart that is wrong in itself, regardless of later events."""
     name, old = trail.subject.name, trail.subject.old
     losses = [*islice(filter(trail.is_loss, trail.moments), LOSSES_MAX)]
     for each in losses:
@@ -59,7 +59,10 @@ def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
 
 
 def find_overwrite(trail: Trail) -> Iterator[Mistake]:
-    """Finds a real node that has replaced a record with the write by one without it. No event can be replayed for that."""
+    """Finds a real node that overwrote a record that had the write with one that lacks it.
+
+    The mistake has no decisive event, because there is no capture to replay.
+    """
     for each in filter(trail.is_loss, trail.moments) if not trail.lanes.is_lww else ():
         if isinstance(each.step, Changed) and each.step.cause and each.record.versions:
             said = f"{describe_moment(trail, each)}, and so it loses {trail.subject.name}. {describe_inputs(trail, each)}"
@@ -67,7 +70,7 @@ def find_overwrite(trail: Trail) -> Iterator[Mistake]:
 
 
 def find_needed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
-    """Finds a value that has returned, or a hint or a record that was given up although no other node took it over."""
+    """Finds a replaced value that came back, or a hint or record that a node dropped before another node had taken it over."""
     yield from _find_return(trail, faults)
     for each in islice(filter(trail.is_loss, trail.moments), LOSSES_MAX):
         if isinstance(each.step, HintDropped):
@@ -112,7 +115,7 @@ def _explain_dropped_hint(trail: Trail, moment: Moment, target: str) -> Iterator
 
 
 def _leaves_too_few(trail: Trail, moment: Moment) -> bool:
-    """Whether fewer than W nodes have the write from this moment until the end."""
+    """Whether this step takes the number of nodes with the write below W, and the number stays below W until the end."""
     write = trail.subject.write
     w = (
         max(1, find_quorum(trail, write, "w"))

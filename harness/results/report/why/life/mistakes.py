@@ -38,7 +38,7 @@ from sunder.store.steps import Counted, Started
 def find_mistake(
     trail: Trail, faults: Sequence[FaultSpan], violation: tuple[str, int] | None
 ) -> Mistake | None:
-    """`violation` has the kind and the place of the broken invariant that the anomaly is about."""
+    """Returns the first mistake found. If the anomaly is a broken invariant, `violation` has its kind and its event index."""
     wrong = min(list_wrong_records(trail), key=lambda each: each.event or 0, default=None)
     if wrong or trail.subject.write is None:
         return wrong
@@ -57,7 +57,7 @@ def find_mistake(
 
 
 def _explain_violation(trail: Trail, faults: Sequence[FaultSpan], kind: str, place: int) -> Iterator[Mistake]:
-    """Finds the step that has led to a false claim, if it tells more than the claim."""
+    """Finds the earlier step that caused a broken invariant, for the kinds where that step explains more than the violation."""
     node = trail.lanes.events[place].node
     own = [each for each in trail.moments if each.place < place and each.node == node]
     if kind in ("unsafe-write", "lost-hint", "unrepaired-read"):

@@ -12,7 +12,7 @@ from sunder.harness.results.wording import clock, cut
 TEXT_MAX, LINES_MAX, FAULTS_MAX = 130, 16, 3
 
 Copy = Literal["record", "hint", "unknown"]
-"""How a node has a write, or one that has replaced it."""
+"""The form in which a node holds the followed write, or a later write that has replaced it."""
 
 
 class Box(msgspec.Struct, frozen=True, kw_only=True):
@@ -21,11 +21,11 @@ class Box(msgspec.Struct, frozen=True, kw_only=True):
     title: str
     dot: str = ""
     clock: str = ""
-    """Its own entry, and the vector clock of the first record with it, as in `a:2` and `{a:2 b:1}`. Empty if unknown."""
+    """The version's dot, as in `a:2`, and the vector clock of the first record with it, as in `{a:2 b:1}`. Empty if unknown."""
     note: str = ""
     tone: Literal["", "wrong", "sibling", "reply"] = ""
     parents: tuple[int, ...] = ()
-    """The places of the earlier boxes that it has replaced, or that a reply shows."""
+    """The indexes of the earlier boxes that this version has replaced, or that this reply shows."""
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,21 +34,21 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     at_ns: int
     node: str = ""
     sender: str = ""
-    """The node whose message has caused it."""
+    """The node whose message caused this change."""
     text: str
     mark: str = ""
-    """What is wrong about it, as in `loses 886`."""
+    """A short note on what is wrong in this row, as in `loses 886`."""
     kind: Literal["change", "hint", "step", "witness", "fault"] = "step"
     fault_line: int | None = None
     """For a fault, its line in the history."""
     is_decisive: bool = False
     holds: tuple[int | str, ...] | None = None
-    """After a change, the values in the node's record. The followed one comes first."""
+    """For a change, the values in the node's record afterwards. The value of the followed write comes first."""
     before: dict[str, Copy] = {}
     after: dict[str, Copy] = {}
     """The nodes that have the followed write, just before and just after."""
     disturbed: tuple[str, ...] = ()
-    """The nodes that suffer a fault just after."""
+    """The nodes on which a fault is active just after this row."""
 
 
 class Life(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,7 +69,10 @@ class Life(msgspec.Struct, frozen=True, kw_only=True):
         return f"The life of {self.key}"
 
     def select_faults(self, needed: Container[int] | None) -> Life:
-        """Keeps the rows of the last few faults. After experiments, `needed` has the lines of those that may matter."""
+        """Drops the rows of all but the last FAULTS_MAX faults.
+
+        If experiments have run, `needed` has the history lines of the faults that may matter, and only those are kept.
+        """
         known = dict.fromkeys(each.fault_line for each in self.rows[::-1] if each.fault_line is not None)
         lines = [each for each in known if needed is None or each in needed][:FAULTS_MAX]
         rows = [each for each in self.rows if each.fault_line is None or each.fault_line in lines]

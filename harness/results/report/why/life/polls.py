@@ -15,14 +15,17 @@ _decode = msgspec.json.Decoder(Report).decode
 
 
 def list_changes(polls: Sequence[Event], key: str) -> list[Event]:
-    """Each poll has a `Report` as its content, and in `size` how many nanoseconds it has asked for."""
+    """Returns the changes of a key as step events, in order of time.
+
+    The content of each poll is a `Report`. Its `size` says how many nanoseconds back the poll asked for changes.
+    """
     nodes = {each.node for each in polls}
     found = (step for node in sorted(nodes) for step in _follow([e for e in polls if e.node == node], key))
     return sorted(found, key=lambda each: each.at_ns)
 
 
 def _follow(polls: Sequence[Event], key: str) -> Iterator[Event]:
-    """Polls overlap. So each one counts only from the record that the previous one has ended with."""
+    """Yields the changes in one node's polls. Polls overlap, so it skips each one up to the record that ended the previous poll."""
     held: Record | None = None
     polled_ns = changed_ns = 0
     for poll in polls:
@@ -30,7 +33,8 @@ def _follow(polls: Sequence[Event], key: str) -> Iterator[Event]:
             report = _decode(poll.content)
         except (msgspec.DecodeError, ValueError):
             continue
-        # A node that has forgotten changes lists all its records, and so it has none that it does not list.
+        # If the poll asks further back than the node remembers changes, the node lists all its records. It then has no
+        # record for a key that it does not list.
         is_complete = report.age_ns < poll.size
         states = report.states.get(key) or ([State(report.age_ns, None, EMPTY)] if is_complete else [])
         known = (

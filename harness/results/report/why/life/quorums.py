@@ -73,7 +73,7 @@ def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
 def _find_false_confirmation(
     trail: Trail, writes: Mapping[tuple[str, str, int], messages.Write], places: range
 ) -> Iterator[Mistake]:
-    """Finds a node that has confirmed a `Write` without storing it. `writes` has its sender, receiver and id."""
+    """Finds a node that confirmed a `Write` without storing it. The keys of `writes` are (sender, receiver, message id)."""
     gained = {each.node: each.place for each in trail.lanes.moments[::-1] if trail.is_gain(each)}
     for place, event, message in (
         repairs.list_messages(trail.lanes.events, places) if trail.subject.value else ()

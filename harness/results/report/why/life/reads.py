@@ -90,7 +90,7 @@ def _is_durable(trail: Trail, node: str, at_ns: int) -> bool:
 
 
 def _list_steps_of(trail: Trail, get: Operation) -> list[Moment]:
-    """Returns the steps of reads on the coordinator of a get, while it lasted."""
+    """Returns the read steps that the coordinator of a get recorded between its invocation and its completion."""
     during = (e for e in trail.moments if e.node == get.node and get.invoke.time <= e.at_ns <= get.end_ns)
     return [
         e

@@ -143,7 +143,7 @@ def _find_false_sibling(trail: Trail) -> Iterator[Mistake]:
 
 
 def _blame(trail: Trail, moment: Moment, reason: str, mark: str) -> Mistake:
-    """Blames a node for a wrong record. If a message has brought that very record, blames its sender."""
+    """Blames a node for a wrong record. If the record first appeared in a message to that node, blames the sender instead."""
     source, lanes = getattr(moment.step, "source", None), trail.lanes
     is_new = not any(each.record == moment.record for each in trail.moments if each.place < moment.place)
     for sent in (

@@ -30,14 +30,14 @@ SHOWN_MAX = 6
 
 @dataclass(frozen=True)
 class Mistake:
-    """The answer to one question. Events are named by their places in the capture."""
+    """The result of one check in mistakes.py. Events are given as indexes into the capture."""
 
     clues: Sequence[str]
     event: int | None = None
     mark: str = ""
-    """What the row of the event says about it."""
+    """The short note that the page shows in the row of `event`."""
     others: Mapping[int, str] = field(default_factory=dict[int, str])
-    """Further events that deserve a row. Those that are no steps have their text."""
+    """Further events to show as rows, each with its text. A step needs no text, because words.py describes it."""
 
 
 class Sent(NamedTuple):
@@ -96,7 +96,7 @@ def find_attempts(trail: Trail, lacking: str, healed_ns: int) -> Mistake | None:
 
 
 def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: int) -> Iterator[Mistake]:
-    """Finds a message that has brought the write, but has changed nothing."""
+    """Finds a message that delivered the write to the lacking replica, which did not store it."""
     for place, event, message in sent[::-1]:
         arrived_ns = event.done_ns
         if event.target != lacking or arrived_ns is None or getattr(message, "hint_for", ""):
@@ -147,7 +147,7 @@ def _find_waiting_hint(trail: Trail, lacking: str, sent: Sequence[Sent]) -> Iter
 
 
 def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
-    """Finds the last `Write` of a coordinator that has not reached a replica, and has had no hint stored for it."""
+    """Finds the coordinator's last `Write`, if the lacking replica never got the write and no node stored a hint for it."""
     first_record, lanes = trail.first_record, trail.lanes
     has_hints = mapping(lanes.history.header.config.get("options")).get("hinted_handoff", True)
     if not (first_record and has_hints) or any(trail.is_hinted(each.now, lacking) for each in trail.moments):

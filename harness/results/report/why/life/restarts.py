@@ -1,4 +1,4 @@
-"""Says where a change has gone that a node has forgotten in a restart."""
+"""Explains how a node lost a change in a restart."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ DESTRUCTIVE = ("wipe", "rollback", "rot", "damage")
 def explain_restart(
     trail: Trail, start: Moment, faults: Sequence[FaultSpan], *, must_keep: bool
 ) -> Iterator[Mistake]:
-    """A fault may take a change that is not durable yet, or destroy the disk. With `must_keep`, that is no excuse."""
+    """Yields a mistake if the node should have kept a change that it lost in the restart `start`.
+
+    A node may lose a change that was not durable yet, or that a fault destroyed on its disk. With `must_keep`, these
+    two cases count as mistakes too.
+    """
     stored = _find_forgotten(trail, start)
     if stored is None or (not must_keep and list_damages(faults, start, stored.at_ns)):
         return
@@ -43,7 +47,7 @@ def explain_restart(
 
 
 def _find_forgotten(trail: Trail, start: Moment) -> Moment | None:
-    """Returns the last change of the record if the restart has undone it, or else the step that has stored a missing hint."""
+    """Returns the step whose effect the restart has undone: the last change of the record, or the storing of a hint."""
     own = [each for each in trail.moments[::-1] if each.node == start.node and each.place < start.place]
     was, now = start.was, start.now
     changed = next(
@@ -68,7 +72,7 @@ def _name(trail: Trail, stored: Moment) -> str:
 def _explain_files(
     trail: Trail, stored: Moment, start: Moment, faults: Sequence[FaultSpan]
 ) -> tuple[str, int, str, str]:
-    """Returns a sentence about a synced change, and the place, the mark and the text of the event that it names."""
+    """Explains how a synced change was lost. Returns a sentence, and the index, mark and row text of the event to blame."""
     events = trail.lanes.events
     files, destroyed = disks.follow_files(trail.lanes, stored, start)
     if destroyed is not None:

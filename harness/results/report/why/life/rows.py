@@ -1,4 +1,4 @@
-"""Chooses the moments in the life of a key that lie around its failure, and words them."""
+"""Chooses the moments in the life of a key that lie around its failure, and describes each in a row."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Rows:
         return [replace(each, disturbed=self._list_disturbed(each.at_ns)) for each in rows]
 
     def _rank(self, mistake: Mistake) -> Iterator[int]:
-        """Yields the places of moments, the most telling first."""
+        """Yields the event indexes of the moments to show, the most relevant first."""
         trail, subject = self.trail, self.trail.subject
         changes = [e for e in trail.moments if e.was != e.now]
         turns = [each for each in changes if trail.is_gain(each) or trail.is_loss(each)]

@@ -18,7 +18,7 @@ SIBLINGS_MAX = 200
 
 @dataclass(frozen=True, kw_only=True)
 class Subject:
-    """What went wrong with one key: `write` is missing in `seen`, or `old` is there although `write` has replaced it."""
+    """What went wrong with one key: `seen` lacks `write`, or it still shows the value `old` that `write` has replaced."""
 
     graph: Graph
     write: Operation | None = None
@@ -59,7 +59,7 @@ def list_shown(op: Operation, key: Any) -> Sequence[Any] | None:
 
 
 def list_requests(history: History, witness: Sequence[Operation]) -> list[Operation]:
-    """Replaces each operation on a cart or a set with the request that it has ended with."""
+    """Returns the witness, with each operation on a cart or a set replaced by the last request that it sent."""
     outer = {op.index for op in witness if op.f in ("add", "remove", "read")}
     parts = {op.parent: op for op in history.client if op.parent in outer} if outer else {}
     return [parts.get(op.index, op) for op in witness]
@@ -72,12 +72,16 @@ def read_lag(witness: Sequence[Operation]) -> RoundTime | None:
 
 
 def find_subject(graph: Graph, witness: Sequence[Operation], end_ns: int) -> Subject:
-    """`witness` has the requests and probes of a proof. The result has no write if none of them is missing or undone."""
+    """Returns what went wrong with the key of `graph`. `witness` has the requests and probes of a proof.
+
+    The result may have no `write`, if none of the writes is missing or undone.
+    """
     writes = [op for op in witness if op.f in ("put", "delete") and op.key == graph.key]
     views = [(op, shown) for op in witness[::-1] if (shown := list_shown(op, graph.key)) is not None]
     if any(op.f == "invariant" for op in witness):
         views = []
-    # The reply to a put shows only what its coordinator has. It may lack a write, unless the proof ends with it.
+    # The reply to a put shows only what its coordinator has, so it may rightly lack a write. It counts as a read only
+    # if the proof ends with it.
     reads = [(op, shown) for op, shown in views if op.f in ("get", "replica") or op.end_ns == end_ns]
     found = chain(_find_false_siblings(graph, writes, views), _find_missing(graph, writes, reads, views))
     if subject := next(found, None):

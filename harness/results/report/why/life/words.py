@@ -1,4 +1,4 @@
-"""Words the steps of a key."""
+"""Describes the steps of a key in words."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def name_copies(copies: dict[str, Any]) -> str:
 
 
 def describe_inputs(trail: Trail, moment: Moment) -> str:
-    """Says from what a node has made a new record."""
+    """Describes the inputs of a changed record: the node's previous record, and the record in the message that it received."""
     step, lanes = moment.step, trail.lanes
     if not isinstance(step, Changed):
         return ""
