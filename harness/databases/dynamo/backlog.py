@@ -1,9 +1,10 @@
 """Finds out when each primary replica of the built-in store got the writes that were acknowledged before a heal.
 
 Theory of operation. Each node remembers the latest changes of its records (store/changes.py). The first poll asks every
-node for its records and hints since just before the heal. The versions among them whose writes were acknowledged by then
-are owed to all primary replicas of their keys. Further polls ask only about the keys that a replica still lacks. A node
-says how long ago each change came, so neither its wall clock nor the pauses between the polls affect the times.
+node for its records and hints since just before the heal. Some of these versions come from writes that were
+acknowledged before the heal. They are called owed: every primary replica of the key must get them. Further polls ask
+only about the keys that a replica still lacks. A node reports how long ago each change happened, so neither its wall
+clock nor the pauses between the polls affect the times.
 
 Weak spots: a write is not followed if no node has any trace of it; the checker `lost_writes` judges that. Tombstones have
 no ids, so they are followed only for keys whose deletes were all acknowledged. A truncated vector clock is assumed to
@@ -129,7 +130,8 @@ class DynamoBacklog(Backlog):
 
         async def ask(node: str) -> _Answer | None:
             asked_ns = self._now_ns()
-            # The node counts back from the arrival of the request, which may take as long as its time limit.
+            # The node measures the age from the arrival of the request. The request may take up to its timeout to
+            # arrive, so add the timeout.
             age_ns = asked_ns - self._seen_ns.get(node, self._healed_ns) + PROBE_TIMEOUT_NS
             try:
                 report = await self._probes[node].changes(Query(age_ns, keys[node], only_changes))
@@ -141,7 +143,7 @@ class DynamoBacklog(Backlog):
         return {node: answer for node, answer in zip(keys, answers, strict=True) if answer}
 
     def _follow(self, answers: Mapping[str, _Answer]) -> None:
-        """Ends the lags of the replicas that have got their writes, and extends the others."""
+        """Updates each open lag from the answers. Closes it if the replica has got its writes, and otherwise extends it."""
         # Only the reaper reports a removal, after all nodes have agreed that they hold none of the key's values.
         removed = {
             key
@@ -209,7 +211,7 @@ def _has_all(record: Record, owed: Sequence[Version]) -> bool:
     """Whether a record has each of these versions, or a successor."""
     if not record.versions:  # a replica may have removed its tombstone earlier than the others
         return all(version.deleted for version in owed)
-    if not record.clock:  # the last write wins
+    if not record.clock:  # last-write-wins records have no vector clock
         return max(map(_order, record.versions)) >= max(map(_order, owed))
     known = versions.counters(record.clock)
     # A truncated clock may have lost the entry of a version that it has replaced.

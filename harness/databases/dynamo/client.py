@@ -66,8 +66,8 @@ class DynamoClient(Client):
     ) -> Siblings | None:
         return await self._change("DELETE", key, b"", context, _query(w=w, pw=pw))
 
-    # The workload `api`. Majorities of the primary replicas overlap, so a read sees every write that has ended. A read may
-    # see only a part of the writes that go on, so it is never part of a burst.
+    # Operations for the workload `api`. They use majorities of the primary replicas, which overlap, so a read sees
+    # every completed write. A read may see only some of the writes in progress, so it never runs in a concurrent burst.
 
     accepted: ClassVar = {
         "look.context has the rule equality or masked": "a context names the nodes that coordinated the writes",
@@ -121,7 +121,7 @@ def parse_siblings(response: bytes) -> tuple[int, Siblings]:
 
 
 def _classify_status(status: int) -> ErrorClass:
-    """The store's status 409 is no conflict: it refuses a key with too many siblings."""
+    """Returns the error class of an HTTP status. 409 does not count as a conflict: the store uses it for too many siblings."""
     return "unavailable" if status == 503 else "other"
 
 

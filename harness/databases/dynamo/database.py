@@ -89,7 +89,7 @@ class DynamoDiagnostics(Diagnostics):
 class DynamoReleases(Releases):
     @property
     def release_folders(self) -> list[str]:
-        """There are none, because `upgrade_to` is a checkout, of which `files` copies only the store."""
+        """An empty list. For this store, `upgrade_to` names a source checkout, from which `files` copies only the store."""
         return []
 
 
@@ -328,4 +328,4 @@ RISKS_COPIES = LOSES_DISK | DISK_ERRORS | Harm.MEMBERS | Harm.UNDECLARED
 """These harms may destroy or move a copy of an acknowledged write. Session guarantees are judged only without them."""
 
 SPARES_HINTS = Harm.CUT | Harm.LOSSY | Harm.FROZEN | Harm.CLOCK | TO_CLIENTS
-"""With no other harms, every hint is delivered in the end."""
+"""The harms that destroy no hints. If a test has only these, every hint is eventually delivered."""

@@ -27,7 +27,7 @@ PAYLOADS = {
 
 
 def decode(content: bytes) -> str | None:
-    """Returns one line, or None for other bytes. An actor appears with the last three hex digits of its id.
+    """Describes the bytes in one line, or returns None for unknown bytes. An actor appears as the last three hex digits of its id.
 
     >>> decode(messages.encode(messages.Read(7, b"b/k3", 0)))
     'Read id=7 key="b/k3"'

@@ -21,13 +21,13 @@ from sunder.history.recorder import Recorder
 from sunder.store.changes import Query
 
 AIM = "aim"
-"""The caller that looks up which nodes to hit with a fault, and that times the convergence. Its requests are not in the history."""
+"""The client name for probes that choose the targets of faults, or measure convergence. Their requests are not in the history."""
 
 POLL_EVERY_NS = 250_000_000
 
 POLLS_BYTES_MAX = 32 << 20
 OVERLAP_NS = 100_000_000
-"""A node counts back from the arrival of a request for its changes, so each request asks for this much more."""
+"""How much further back each poll asks, because a node measures ages from the moment at which the request arrives."""
 
 REPAIR_NS = 500_000_000
 """How long to wait for the background repairs that the final reads trigger."""
@@ -63,12 +63,13 @@ class DynamoInspector(Inspector):
             # Without faults, replicas rarely differ, so read the digest only every second time.
             if turn % 2 == 0 or self.recorder.phase != "safety" or self._test.families:
                 await self._ask(probe, "digest")
-            # The simulator captures each change itself. After a restart, a node lists all its records, also preloaded ones.
+            # Deterministic runs need no polls, because the simulator captures each change. Runs with a preload skip
+            # them, because after a restart a node would list all its records, including the preloaded ones.
             if not (self._test.world.deterministic or self._test.preload_mb):
                 await self._poll_changes(probe)
 
     async def _poll_changes(self, probe: Probe) -> None:
-        """Keeps the node's latest changes undecoded, because only a red run needs them (report/why/life/polls.py)."""
+        """Asks for the node's latest changes, and saves them undecoded. Only a failed run decodes them (report/why/life/polls.py)."""
         asked_ns = self._world.now_ns()
         age_ns = asked_ns - self._polled_ns.get(probe.node, 0) + OVERLAP_NS
         with suppress(Refused, Silence):
@@ -163,7 +164,7 @@ class DynamoInspector(Inspector):
         meta = {"stage": stage} if stage else {}
         invocation = Op(PROBE, "invoke", f, None, node=probe.node, meta=meta)
         try:
-            # Histories record the primaries under their former name.
+            # In histories, the method `primaries` keeps its former name, "homes".
             method: Any = probe.primaries if f == "homes" else getattr(probe, f)
             answer: Any = await (method() if keys is None else method(keys))
         except (Refused, Silence) as problem:

@@ -126,7 +126,8 @@ class Invariants:
                 self._horizons.note_start(name, self._now_ns())
             case _:
                 raise AssertionError(invariant)
-        # Nodes show their horizon all the time. Check it now, because a timer of its own would change the run.
+        # A node publishes its consistency horizon continuously, so no report triggers this check. It runs here, because
+        # a separate timer would change the run.
         if self._horizons.is_due(self._now_ns()):
             self._horizons_shown()
 
@@ -202,7 +203,7 @@ class Invariants:
             self._report_broken("unrepaired-read", name, key, record.versions, f"{_only(have)} (R={r})")
 
     def _check_failure(self, name: str, failed: invariants.Failed) -> None:
-        """Requests rarely fail if they can reach enough nodes all the time."""
+        """A request should rarely fail if its coordinator could reach enough nodes for the whole time."""
         node, key, query = self._nodes[name], failed.key, failed.request.query
         config, reads = node.config, failed.request.method == "GET"
         timeout_ms = int(query.get("timeout_ms") or config.request_timeout_ms)
@@ -217,8 +218,8 @@ class Invariants:
             for each in (("r", "pr") if reads else ("w", "pw"))
         )
         any_, primaries = quorums
-        # Fallback nodes without a copy cannot know whether the key exists. So they count for reads only if some node in
-        # reach had a copy all the time.
+        # Fallback nodes without a copy cannot know whether the key exists. So they count for a read only if some
+        # reachable node had a copy during the whole request.
         known = self._has_held(reached, key, self._now_ns() - timeout_ms * 1_000_000)
         counted = (
             reached if config.sloppy and config.hinted_handoff and (known or not reads) else reached_primaries
@@ -233,9 +234,9 @@ class Invariants:
             )
 
     def _has_held(self, nodes: Collection[str], key: bytes, since_ns: int) -> bool:
-        """Whether one of the nodes has a write of the key, and was seen with it before this time.
+        """Whether one of the nodes has a write of the key, and a check already saw it there before `since_ns`.
 
-        The time of the write does not show that, because a partition may have delayed the copy.
+        The time of the write itself is not enough, because a partition may have delayed the copy.
         """
         seen_ns = [
             written.seen_ns.setdefault(node, self._now_ns())
@@ -368,7 +369,7 @@ class Invariants:
         if old is None:
             return
         if machine.damaged_ns > since_ns:
-            machine.damaged_ns = now_ns  # the data is missing only from now on
+            machine.damaged_ns = now_ns  # count the damage from now, when the node starts without the data
             return
         before, after = dict(old.replica.items()), dict(new.replica.items())
         for key in before | after:

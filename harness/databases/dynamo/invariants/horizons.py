@@ -41,23 +41,25 @@ class Horizons:
         self._skewed = set[str]()
         """The nodes whose clock has been wrong."""
         self._unsure = set[str]()
-        """Those of them that have restarted since. After a reboot, ages come from the wall clock, so the horizon may be
-        too low (store/horizon.py)."""
+        """The nodes in `_skewed` that have restarted.
+
+        After a reboot, a node computes ages from its wall clock, so its horizon may be too low (store/horizon.py).
+        """
 
     def is_due(self, now_ns: int) -> bool:
         return now_ns - self._polled_ns >= POLL_EVERY_NS
 
     def note_start(self, name: str, now_ns: int) -> None:
-        """Says that a node has started."""
+        """Notes that a node has started. If its clock has ever been wrong, its horizon is no longer checked."""
         if name in self._skewed or self._machines[name].deviation.at(now_ns):
             self._unsure.add(name)
 
     def forget(self, key: bytes) -> None:
-        """Says that a node has removed a key on purpose."""
+        """Forgets the differences for a key, because a node has removed the key on purpose."""
         self._since_ns = {each: since for each, since in self._since_ns.items() if each.key != key}
 
     def too_low(self, keys: Sequence[bytes], now_ns: int) -> Iterator[tuple[str, Difference, str]]:
-        """Looks at the keys. Yields each node whose horizon hides a difference, with the difference and a description."""
+        """Polls the keys. Yields each node whose horizon is lower than the age of a difference, with the difference and a message."""
         # A destroyed disk or a new ring makes differences that no earlier exchange could have repaired.
         destroyed = any(machine.damaged_ns >= self._polled_ns for machine in self._machines.values())
         rings = {node.ring.version for node in self._nodes.values()}

@@ -1,4 +1,4 @@
-"""Connects the checks of invariants, their steps in the capture, and the measurement of coverage to a simulated run."""
+"""Attaches to a simulated run: checks the store's invariants, records the related steps in the capture, and measures coverage."""
 
 from collections import Counter
 from contextlib import suppress
