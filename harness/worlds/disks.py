@@ -49,8 +49,10 @@ class DiskFaults:
     moment: Callable[[], int]
     """Returns a number that differs for each power loss, so that each one gets its own random numbers."""
     write_delay_ns: int
-    """A power loss follows a write after at most this time. Later, the write would usually have been synced, so the
-    power loss would not destroy it."""
+    """The maximum delay between a write and the power loss.
+
+    After a longer delay, the write would usually be synced, and the power loss would destroy nothing.
+    """
     must_lose_writes: bool
     """Whether a power loss counts as verified only if it has destroyed a write. Otherwise, it is enough that there were
     unsynced writes.
@@ -112,7 +114,7 @@ class DiskFaults:
             await self._ask_all(nodes, DiskRequest("cut-power"))
             is_frozen = {*(await processes.states(self._get_nodes(nodes))).values()} == {
                 "paused"
-            }  # as at a failpoint
+            }  # for example, frozen at a failpoint
             if not is_frozen:
                 await self._wait_for_write(nodes)
             before = await self._probe(nodes, "unsynced")
@@ -121,8 +123,8 @@ class DiskFaults:
             await self._kill(nodes)
             cached = await self._files(nodes)
             # Decide at random whether the machines had already written a part of the page cache to disk. The decision
-            # is the same for all nodes, because similar machines write to disk at similar times. A failpoint hits a
-            # single node, which decides for each file.
+            # is the same for all nodes, because similar machines write to disk at similar times. A node that is frozen
+            # at a failpoint loses power alone, so there the decision is left to its disk, which makes it for each file.
             written_back = not self.below(2, "power-written-back", self.moment()) or is_frozen
             answers = await self._ask_all(nodes, DiskRequest("lose-unsynced", written_back=written_back))
         except BaseException:
@@ -181,10 +183,10 @@ class DiskFaults:
         return before, after, changed and all(places), sum(map(len, places))
 
     async def _disturb(self, nodes: tuple[str, ...], counter: Measure, request: DiskRequest) -> Seen:
-        """Begins a fault, and waits until it has affected an operation on every node.
+        """Starts a disk fault, and waits until it has affected an operation on every node, or until `effect_ns_max` has passed.
 
-        A full disk counts as effective if it has affected at least one node. If the leader refuses a write, the other nodes
-        have nothing to write.
+        A full disk counts as effective if at least one node had a write refused. One is enough, because if the leader
+        cannot write, the other nodes have nothing to write. The other faults must affect every node.
         """
         before = await self._probe(nodes, counter)
         await self._ask_all(nodes, request)

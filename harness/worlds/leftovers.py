@@ -9,7 +9,7 @@ from sunder.history import plural
 def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
     """Cleans up after killed runs on this machine. Returns descriptions of everything removed, and of all problems.
 
-    With the id of a `run`, removes only what this run has left in the Docker engine.
+    If the id of a `run` is given, removes only what that run has left in the Docker engine.
     """
     from sunder.harness.worlds.containers.engine import NoEngine, open_engine
     from sunder.harness.worlds.containers.reap import Reaped

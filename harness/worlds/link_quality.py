@@ -46,7 +46,7 @@ def faster(
 
 
 PACKETS_MAX = 5_000
-"""The maximum length of a packet train. An impairment that is too rare to show in it is not proved."""
+"""The maximum length of a packet train. An impairment that is too rare to show in so many packets cannot be verified."""
 
 
 def train_for(fault: Impair) -> Train:
@@ -160,7 +160,8 @@ def _slower(fault: Impair, sent: Train, before: Quality, after: Quality) -> bool
     if not _is_slow(fault):
         return True
     later_ms = after.late_ms - before.late_ms
-    # In addition to the delay, the slowest packet was held back by nearly the full jitter, or by the packets before it.
+    # The slowest packet has an extra delay: nearly the full jitter, or the time that it queued behind the earlier
+    # packets.
     slowest_ms = fault.delay_ms + max(fault.jitter_ms, train_ms(fault, sent))
     return later_ms >= fault.delay_ms / 2 - NOISE_MS and later_ms + after.spread_ms >= slowest_ms / 2
 

@@ -1,6 +1,6 @@
-"""Carries a test to a controller in another process: in lockstep, or inside a container engine.
+"""Serializes a test for a controller that runs in another process: in lockstep, or inside a container engine.
 
-The test travels as settings, and the controller loads the user's plugins again.
+The test is sent as its settings. The controller loads the user's plugins again, and rebuilds the test from them.
 """
 
 from collections.abc import Iterable
@@ -19,7 +19,7 @@ from sunder.harness.core.spec.world import World
 from sunder.nemeses.schedule import encode_schedule, load_schedule
 
 UNSAVED = "is_impatient", "tried_bytes_max", "trial_problem", "trial_saw_damage", "is_control_start"
-"""The fields of a test that `make_test` cannot restore."""
+"""The fields of a test that `make_test` cannot restore from the settings. `PackedTest` carries them separately."""
 
 
 class PackedTest(msgspec.Struct, frozen=True):
@@ -35,7 +35,10 @@ class PackedTest(msgspec.Struct, frozen=True):
     is_control_start: bool
 
     def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:
-        """Loads the plugins and then `classes`, and builds the test. Raises UsageError with `remedy` if a class is missing."""
+        """Loads the plugins, registers `classes`, and builds the test.
+
+        If a class is missing, raises UsageError, and appends the advice in `remedy` to its message.
+        """
         try:
             plugins.load_all()
             for each in classes:
@@ -49,7 +52,7 @@ class PackedTest(msgspec.Struct, frozen=True):
 
 
 def pack(test: Test) -> PackedTest:
-    """Leaves out the parts of a schedule that the controller does not read."""
+    """Returns the test as plain data. Omits the parts of its schedule that the controller does not read."""
     schedule = b"" if test.schedule is None else encode_schedule(strip_config(test.schedule))
     return PackedTest(
         make_settings(test), schedule, test.lean, **{name: getattr(test, name) for name in UNSAVED}
@@ -57,6 +60,6 @@ def pack(test: Test) -> PackedTest:
 
 
 def move_inside(test: Test, inside: type[World], **more: Any) -> Test:
-    """Returns the test in a subclass of its world, which has the further fields `more`."""
+    """Returns the test with its world converted to the subclass `inside`. `more` has the additional fields of that subclass."""
     same = {each.name: getattr(test.world, each.name) for each in fields(test.world)}
     return replace(test, world=inside(**same, **more))

@@ -34,7 +34,7 @@ class Controlled(Protocol):
 
     @property
     def stop_seconds(self) -> float | None:
-        """The time from SIGTERM until SIGKILL. None if the user has named none."""
+        """The grace period between SIGTERM and SIGKILL, or None if the user has not set one."""
         ...
 
     @property
@@ -43,7 +43,7 @@ class Controlled(Protocol):
         ...
 
     async def cancel_start(self) -> None:
-        """Keeps a dead process from starting before the next `launch`."""
+        """Prevents a dead process from being started before the next call of `launch`."""
         ...
 
     async def state(self) -> State: ...
@@ -59,7 +59,7 @@ class Controlled(Protocol):
         ...
 
     async def unplug(self) -> None:
-        """Silences the machine until the next `launch`, if the world can do that. A power loss begins so."""
+        """Cuts the machine off from the network until the next `launch`, if the world can. This is the first step of a power loss."""
         ...
 
     async def refuses(self) -> bool:
@@ -92,7 +92,8 @@ class Processes:
     async def inject(self, fault: ProcessFault, until_ns: int = NEVER, *, held_ns: int = 0) -> Evidence:
         """Injects a fault. After a restart, waits until the nodes answer, or until the time `until_ns`.
 
-        A stop gets `held_ns` more time, because sunder holds one of the threads that long.
+        `held_ns` is how long sunder holds one of the threads at a failpoint. The grace period of a `Stop` is extended
+        by that time.
         """
         nodes = [self._nodes[name] for name in fault.nodes]
         self._paused -= {*fault.nodes}
@@ -144,7 +145,7 @@ class Processes:
 
 
 def describe_signal(signal: Signal) -> str:
-    """Returns the cause of an exit after this signal."""
+    """Returns the text that is recorded as the cause of an exit after this signal."""
     return f"sunder sent SIG{signal}"
 
 
@@ -159,7 +160,7 @@ def mechanisms(signals: Mapping[Signal, str]) -> dict[str, str]:
 
 
 STOP_S = 16.0
-"""The maximum time until a process exits after SIGTERM, unless the user has named another."""
+"""The default grace period: how long a process may take to exit after SIGTERM."""
 
 SIGNAL_S = 5.0
 """The maximum time until a signal other than SIGTERM takes effect."""
@@ -180,7 +181,7 @@ async def kill(nodes: Sequence[Controlled], now_ns: Callable[[], int]) -> Eviden
 
 
 async def stop(nodes: Sequence[Controlled], now_ns: Callable[[], int], held_ns: int = 0) -> Evidence:
-    """Stops processes with SIGTERM, each before those that it needs. Kills those that outlast their grace period.
+    """Stops processes with SIGTERM, each before the nodes that it depends on. Kills those that exceed their grace period.
 
     The fault is verified in the same way as `kill`.
     """
@@ -217,7 +218,7 @@ def find_grace_s(node: Controlled) -> float:
 
 
 def _combine(parts: Sequence[Evidence]) -> Evidence:
-    """Returns the evidence of a stop from that of its groups of nodes."""
+    """Merges the evidence from stopping several groups of nodes into one."""
     alive = [each for each in parts if {*each.before.values()} != {"dead"}]
     overdue = {name: times for each in parts for name, times in as_mapping(each.after.get(OVERDUE)).items()}
     return Evidence(

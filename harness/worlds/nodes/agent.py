@@ -30,7 +30,10 @@ class Agent:
         self.module = module
         self.folder = f"{FOLDER}/{module}"
         self.output = f"{self.folder}/output"
-        """The file with the program's output. It must not look like a log, or its errors would count as the database's."""
+        """The file with the program's output.
+
+        Its name must not look like a log file's, or its errors would be blamed on the database.
+        """
         self._mark = f"{self.folder}/{'pid' if outlives_shell else 'shell.$$'}"
 
     async def install(self) -> None:

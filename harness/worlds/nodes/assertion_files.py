@@ -1,4 +1,4 @@
-"""Collects the lines that a node's programs write for the Antithesis SDK. An SDK empties its file when it starts."""
+"""Collects the lines that a node's programs write through the Antithesis SDK. The SDK truncates its file when it starts."""
 
 import shlex
 import time
@@ -12,7 +12,7 @@ from sunder.history.alarms import CONTROL_ASSERTION, GAP
 
 
 def call_agent(*arguments: str) -> str:
-    """Returns the command that runs agents/logs.py. It contains the program, because some helpers have no agents."""
+    """Returns the command that runs agents/logs.py. The command includes the source, because some helper containers lack it."""
     return shlex.join(["python3", "-IS", "-c", Path(logs.__file__).read_text(), *arguments])
 
 
@@ -32,24 +32,24 @@ def list_paths(variables: Iterable[str], folder: str) -> list[str]:
 
 
 class AssertionFiles:
-    """The files of one node. Times are those of `time.monotonic_ns`."""
+    """The assertion files of one node, and the lines read from them. Times are those of `time.monotonic_ns`."""
 
     def __init__(self) -> None:
         self.paths: set[str] = set()
-        """The files that the node's processes have named so far."""
+        """The assertion files that the environments of the node's processes have named so far."""
         self.lines: list[tuple[str, int, int]] = []
-        """Each line has the earliest and the latest time at which it was written."""
+        """Each line, with the earliest and the latest time at which it may have been written."""
         self.unfinished: dict[str, tuple[str, int, int]] = {}
         """The last line of each file that does not end with a newline."""
         self.controlled: set[str] = set()
-        """The files in which the control was found."""
+        """The files in which sunder has found its control line (log_controls.py)."""
         self.versions: dict[str, str] = {}
-        """The size and the time of each file when it was read."""
+        """The size and the modification time of each file when it was last read."""
         self._contents: dict[str, tuple[int, str]] = {}
         self._seen: set[tuple[int, str]] = set()
 
     def add_lines(self, path: str, lines: Iterable[str], pid: int, since_ns: int) -> None:
-        """Keeps each line once for each start of the node. `pid` stands for this start."""
+        """Adds lines, skipping those already seen since the node last started. `pid` identifies that start."""
         for written in lines:
             line, control, _ = written.strip("\0").partition(CONTROL_ASSERTION)
             if control and read_assertions([(control, 0, 0)]).controls:
@@ -61,7 +61,11 @@ class AssertionFiles:
     def add_content(
         self, path: str, content: str, pid: int, since_ns: int, *, is_followed: bool = False
     ) -> None:
-        """Takes a whole file. If it was emptied while the node ran, it has a gap, unless an agent has followed it."""
+        """Adds the new lines from the whole content of a file.
+
+        If the file was truncated while the node ran, lines may be lost, so this adds a GAP line. It does not if an
+        agent has tailed the file (`is_followed`).
+        """
         old_pid, old = self._contents.get(path, (pid, ""))
         if not content.startswith(old):
             if old_pid == pid and not is_followed:
@@ -73,6 +77,7 @@ class AssertionFiles:
         self.add_lines(path, lines, pid, since_ns)
         if rest:
             self.unfinished[path] = rest, since_ns, time.monotonic_ns()
-        while lines and CONTROL_ASSERTION.endswith(lines[-1]):  # a program that does not append overwrites it
+        # Forget a final control line: the program may overwrite it.
+        while lines and CONTROL_ASSERTION.endswith(lines[-1]):
             lines.pop()
         self._contents[path] = pid, old + "".join(f"{line}\n" for line in lines)

@@ -1,4 +1,4 @@
-"""Finds out from a real node's kernel who is connected to it, and how much they have sent."""
+"""Reads from a real node's kernel which peers are connected to it, and how many TCP segments they have sent."""
 
 import re
 

@@ -1,7 +1,8 @@
-"""Finds out how the children of a node's program have ended. Only their parents and the kernel know that.
+"""Finds out how the child processes of a node's program have exited. Only their parents and the kernel know that.
 
-In containers, the kernel's process accounting (`man 5 acct`) appends a record to a file for each process that ends. It
-covers one PID namespace, and needs no agent. Hosts and pods go without it, because their owner may use it already.
+In containers, the kernel's process accounting (`man 5 acct`) appends a record to a file for each process that exits. It
+covers one PID namespace, and needs no agent. sunder does not use it on hosts and in pods, because their owner may be
+using it already.
 """
 
 import base64
@@ -28,16 +29,16 @@ FORKED, VERSION = 1, 3
 ATTEMPTS_MAX = 3
 CONTROL_STATUS = 42
 ENABLE = f"import ctypes, sys; ctypes.CDLL(None).acct(sys.argv[1].encode()); sys.exit({CONTROL_STATUS})"
-"""Turns accounting on. The end of this program is the known signal that shows that it works."""
+"""A program that turns accounting on, and exits with CONTROL_STATUS. The record of its exit proves that accounting works."""
 
 ENDED_BY_OTHERS = frozenset((124, *range(129, 160)))
-"""The statuses after `timeout`, and after signals such as SIGTERM and SIGPIPE."""
+"""The exit statuses of a process that was ended by `timeout`, or by a signal such as SIGTERM or SIGPIPE."""
 
 ROUTINE = {"postgres": (1, 2), "postmaster": (1, 2), "redis-": (255,), "valkey-": (255,)}
-"""The statuses with which forks end a session or obey their parent, by the beginning of their names."""
+"""Normal exit statuses of forked children, by the prefix of their name. They end a session, or follow an order of the parent."""
 
 OWN_STATUSES = range(2, 124)
-"""The statuses that mean neither a lost connection nor a program that could not be started."""
+"""The exit statuses that indicate an error in the process itself. They exclude a lost connection and a failure to start."""
 
 
 class End(NamedTuple):
@@ -45,10 +46,10 @@ class End(NamedTuple):
 
     name: str
     status: int
-    """As a shell reports it."""
+    """The exit status, as a shell reports it."""
     age_ns: int
     is_fork: bool
-    """Whether it has run no program of its own."""
+    """Whether it was forked and never called `exec`."""
     is_of_server: bool
 
     @property
@@ -61,7 +62,11 @@ class End(NamedTuple):
 
     @property
     def is_failure(self) -> bool:
-        """False if the end explains itself. The status of a shell or a short helper is an answer to its parent."""
+        """Whether the exit counts as a failure.
+
+        Routine exits do not count. Nor does the status of a shell or of a short-lived helper, which is just a result
+        for its parent.
+        """
         is_routine = any(self.name.startswith(name) and self.status in ROUTINE[name] for name in ROUTINE)
         if self.status in (0, *ENDED_BY_OTHERS) or self.name in WRAPPERS or (self.is_fork and is_routine):
             return self.is_fatal
@@ -69,19 +74,22 @@ class End(NamedTuple):
 
 
 class Children:
-    """Keeps the account of one node. This class sees no child; each world that can see them derives its own."""
+    """Records how the children of one node exit. This base class sees none. A world that can see them overrides `take_ends`."""
 
     def __init__(self, node: str) -> None:
         self._node = node
         self.failures: list[Exit] = []
         self.ordinary: int | None = None
-        """The number of all other ends. None if children are not watched."""
+        """The number of exits that are not in `failures`. None if children are not watched."""
         self.is_proved = True
-        """False until the control of the present launch has arrived."""
+        """False until the control exit (see ENABLE) has been seen for the current launch of the program."""
         self._looked_ns = time.monotonic_ns()
 
     async def poll(self, first: int, server: int, cause: str, *, is_dead: bool) -> None:
-        """Notes the new ends. `cause` is what sunder has done to end the program. Raises NodeProblem."""
+        """Records the new exits of children. Raises NodeProblem.
+
+        `cause` says what sunder has done to end the program, or is empty.
+        """
         asked_ns = time.monotonic_ns()
         for end in await self.take_ends(first, server, is_dead=is_dead):
             # A child may abort when it sees its parent die, just before it is killed itself.
@@ -101,13 +109,16 @@ class Children:
         self._looked_ns = asked_ns
 
     async def take_ends(self, first: int, server: int, *, is_dead: bool) -> Sequence[End]:
-        """Returns the children that have ended since the last call. `first` and `server` are PIDs."""
+        """Returns the children that have exited since the last call.
+
+        `first` is the PID of the program's first process, and `server` that of the process that serves clients.
+        """
         return ()
 
 
 class AccountedChildren(Children):
     def __init__(self, node: str, remote: Remote, folder: str, *, is_outside: bool = False) -> None:
-        """With `is_outside`, the shell runs in a helper. Accounting stops when `folder` is unmounted."""
+        """`is_outside` means that the shell runs in a helper container. Accounting stops when `folder` is unmounted."""
         super().__init__(node)
         self._remote, self._file, self._is_outside = remote, f"{folder}/{FILE}", is_outside
         self._first = self._server = self._read = self._attempts = 0
@@ -142,7 +153,11 @@ class AccountedChildren(Children):
         await self._remote.run(f"{{ : >>{self._file}; {command}; }} 2>/dev/null")
 
     def _select_own(self, records: bytes) -> list[End]:
-        """Reads backwards, because a parent that no poll has seen ends after its children."""
+        """Returns the exits of the program's own processes among the accounting records.
+
+        It reads backwards. A parent that no poll has seen is known only from its own record, which follows those of its
+        children.
+        """
         found: list[tuple[int, End]] = []
         for flags, version, code, pid, parent, age, name in reversed([*RECORD.iter_unpack(records)]):
             if version != VERSION:

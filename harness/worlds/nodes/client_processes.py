@@ -3,8 +3,8 @@
 A `Launcher` starts the processes: copies of a Python process (forked_clients.py), or programs in any language
 (worlds/client_programs). Everything else is the same for both.
 
-A run has one launcher or none. All operations on the workload's keys use its processes, also sunder's own reads. So
-writers and readers always share what the client's code has chosen at its start, such as a prefix for its keys.
+A run has at most one launcher. All operations on the workload's keys use its processes, including sunder's own reads.
+So writers and readers share any state that the client's code chooses when it is loaded, such as a prefix for its keys.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class Process:
         raise NotImplementedError
 
     def explain_end(self, hint: str = "") -> ConnectionError:
-        """Returns the error for a call that finds the process gone. `hint` helps if no fault has killed it."""
+        """Returns the error for a call whose process is gone. Appends `hint` to the message unless a fault killed the process."""
         return ConnectionError(CLIENT_KILLED if self.last_signal == signal.SIGKILL else CLIENT_EXITED + hint)
 
     def end(self) -> None:
@@ -110,7 +110,7 @@ def signal_group(pid: int, number: signal.Signals) -> None:
 
 
 def read_local_state(pid: int, parent: int) -> str:
-    """Returns the state of a process on this machine. If it has another parent, its PID was reused."""
+    """Returns the state of a process on this machine. Returns "dead" if its parent is not `parent`: the PID was then reused."""
     try:
         stat = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -174,7 +174,7 @@ class ClientProcesses:
     def __init__(
         self, client: type[ProcessClient], launcher: Launcher, concurrency: int, *, is_lazy: bool = False
     ) -> None:
-        """If it `is_lazy`, a process starts only when a client needs one, and no other is idle."""
+        """With `is_lazy`, a process starts only when a client needs one and none is idle."""
         self._is_lazy = is_lazy
         self.launcher = launcher
         self._concurrency = concurrency
@@ -188,7 +188,7 @@ class ClientProcesses:
         self._is_closed = False
 
     def host(self, client: type[Client], use: Use) -> type[Client]:
-        """Returns the class to use for this client. Hooks get a client in Python itself, because they use its attributes."""
+        """Returns the client class for this use. Hooks get an in-process client if possible, because they access its attributes."""
         return client if use == "hooks" and not issubclass(client, ProcessClient) else self._hosted[use]
 
     async def warm_up(self) -> None:
@@ -197,7 +197,7 @@ class ClientProcesses:
         await concurrently(limits.in_thread(None, lambda: self._keep(self.launcher.start())) for _ in missing)
 
     def take(self, number: int | None) -> Process:
-        """Returns a process for the client with this number. None stands for a client of sunder's own requests."""
+        """Returns an idle or new process for the client with this number. The number is None for sunder's own requests."""
         with self._turn:
             process = self._idle.pop(-1 if self._is_lazy else 0) if self._idle else None
         process = process or self.launcher.start()
@@ -216,7 +216,7 @@ class ClientProcesses:
             process.end()
 
     def _keep(self, process: Process) -> None:
-        """Keeps an idle process. On a busy machine, its thread may get here only after `close`."""
+        """Adds a process to the idle ones. Ends it instead if `close` was already called, which can happen on a busy machine."""
         with self._turn:
             if not self._is_closed:
                 self._idle.append(process)

@@ -1,10 +1,10 @@
 """Runs clients that are written in Python in processes of their own.
 
-A server process loads the client's code once. For each client, it makes a copy of itself, which takes milliseconds. The
-methods of the client then run in this copy. Calls travel as pickles, because arguments may be any Python object.
+A server process loads the client's code once. For each client, it forks a copy of itself, which takes milliseconds. The
+methods of the client then run in this copy. Calls are pickled, because arguments may be any Python object.
 
-At high rates, one call for each request would cost too much. Some copies then perform whole operations of the load by
-themselves (pool/pool.py).
+At high rates, a call between processes for each request would cost too much. Some copies then perform whole operations
+of the workload by themselves (pool/pool.py).
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Refused(ClassifiedError):
 
 
 class _Raised(NamedTuple):
-    """Describes an exception of a driver, which may not survive the way to another process."""
+    """Describes an exception of a driver, because the exception itself may not be picklable."""
 
     error: str
     error_class: ErrorClass
@@ -155,7 +155,8 @@ class _Copy(Process):
             raise answer
         if isinstance(answer, _Raised):
             raise answer.rebuild()
-        # A client of the load may leave a task behind that keeps its lock or its lease. Such tasks end with their process.
+        # A workload client may leave a background task that keeps its lock or lease alive. Its process is not reused,
+        # so that such tasks end.
         self.is_reusable = method == "close" and cast("Any", client)._use != "load"
         return answer
 
@@ -166,7 +167,7 @@ class _Copy(Process):
     def has_ended(self) -> bool:
         poll = select.poll()
         poll.register(self._pipe, select.POLLIN)
-        return bool(poll.poll(0))  # a worker never writes here, so this is the end of the file
+        return bool(poll.poll(0))  # a worker never writes to this pipe, so readable means EOF
 
     def kill(self) -> None:
         signal_group(self.pid, signal.SIGKILL)
@@ -201,7 +202,7 @@ def serve(control: int) -> None:
 
 
 def _import_drivers(client: type[Client]) -> None:
-    """Imports what the client's methods would import, so that all copies share the time and the memory for that."""
+    """Imports the modules that the client's methods import, so that the forked copies need not each do that."""
     for _, method in inspect.getmembers(client, inspect.isfunction):
         for instruction in dis.get_instructions(method):
             if instruction.opname == "IMPORT_NAME":

@@ -22,9 +22,10 @@ async def list_unhealthy(nodes: Sequence[RunningNode]) -> set[str]:
 
 
 async def await_health(nodes: Sequence[RunningNode], unhealthy_before: Collection[str]) -> dict[str, str]:
-    """Waits as long as a restart may take. Describes the nodes whose checks no longer pass.
+    """Waits until the health checks pass, for as long as a restart may take. Describes the nodes whose checks no longer pass.
 
-    A check may pass only on the leader. So another node may take the place of one that fails.
+    A check may pass only on the leader, and the leader may have changed. So it is enough if no more nodes fail than
+    before the faults.
     """
     began, allowed = time.monotonic(), sum(each.name in unhealthy_before for each in nodes)
     while len(failing := await list_unhealthy(nodes)) > allowed:

@@ -33,11 +33,11 @@ from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFa
 from sunder.nemeses.target import nodes_in
 
 FRESH_S = 0.1
-"""A fault needs no probe of all processes if the last one has ended less than this time ago."""
+"""Before a fault, sunder probes all processes for exits. It skips this if the last probe ended less than this time ago."""
 
 
 class Injector:
-    """Hits the nodes of `watch`. Faults at random failpoints prefer `failpoints`."""
+    """Injects faults into the nodes of `watch`. A fault at a random failpoint prefers those that match `failpoints`."""
 
     def __init__(
         self,
@@ -63,7 +63,8 @@ class Injector:
     async def inject(self, fault: Action, until_ns: int) -> Evidence:
         """Implements `NodesWorld.inject` for all faults on nodes."""
         hold_ns = until_ns - self._now_ns()
-        # Looking at all nodes takes longer than some faults are meant to last. So these heals do that afterwards.
+        # Probing all nodes takes longer than some faults are meant to last. So a restart or a resume runs first, and
+        # the probe follows.
         is_urgent = isinstance(fault, Restart | Resume) and not any(
             n.lacks_faults for n in self._nodes.values()
         )
@@ -96,7 +97,7 @@ class Injector:
         """Records exits. Injects the active faults again on nodes that an engine or a service manager has restarted."""
         async with self._watch.lock:
             await self._watch.notice_exits(fresh_s)
-            if not self.in_progress:  # otherwise, the active faults are just changing
+            if not self.in_progress:  # otherwise, an injection is changing the active faults
                 await self._put_back_where_lacking()
 
     async def _put_back_where_lacking(self) -> None:
@@ -146,7 +147,7 @@ class Injector:
         return evidence
 
     async def _move(self, names: Iterable[str]) -> dict[str, tuple[str, str]]:
-        """Gives the dead ones of these nodes new addresses. Returns the old and the present address of each node."""
+        """Gives a new address to each of these nodes that is dead. Returns the old and the current address of each node."""
         moved: dict[str, tuple[str, str]] = {}
         for name in names:
             node, old = self._nodes[name], self._nodes[name].address
@@ -161,7 +162,7 @@ class Injector:
         return moved
 
     async def _pause_briefly(self, nodes: list[RunningNode], hold_ns: int) -> Evidence:
-        """Lets each node's machine end a pause, because a second command from here would come too late."""
+        """Pauses the nodes for `hold_ns`. Each node's machine ends the pause itself, because a second command would come too late."""
         before = await states(nodes)
         running, injected_ns = [node for node in nodes if before[node.name] == "running"], self._now_ns()
         during = before | await from_each(running, lambda node: node.pause_for(max(0, hold_ns) / 1e9))

@@ -1,9 +1,9 @@
-"""Notices that the process that serves clients has ended, although its node goes on.
+"""Detects the exit of the process that serves clients (the server), when the node's first process keeps running.
 
-A shell or a supervisor hides the exit of the server, because the node's first process goes on. The server is the
-oldest process with the listening socket. It was replaced if it is gone, and another process listens on another socket.
-So a server may open its port again, or pass its socket on to a child. A start script may also run a server for a
-moment, as for a recovery, before it becomes the real one with `exec`.
+A shell or a supervisor can hide the exit of the server, because it stays alive as the node's first process. The server
+is the oldest process that holds the listening socket. It counts as replaced if it is gone, and another process listens
+on a different socket. So it is no exit if a server reopens its port, or passes its socket on to a child. Nor is it one
+if a start script runs a temporary server, for example for recovery, and then becomes the real server with `exec`.
 """
 
 import time
@@ -16,22 +16,25 @@ PASSIVE = WRAPPERS | {"sleep", "tail", "cat", "tee", "su", "tini", "dumb-init", 
 """Programs that never decide to stop a server."""
 
 GONE_NS = 5_000_000_000
-"""Without a manager, how long to wait for a new server, or for the exit of the whole program, which says more."""
+"""How long to wait for a new server after one without a manager has exited.
+
+The whole program may also exit in this time, which gives a more informative report.
+"""
 
 EPHEMERAL = range(32768, 61000)
-"""The ports that Linux chooses if a program names none."""
+"""The ephemeral ports, from which Linux chooses if a program asks for no specific port."""
 
 
 class Ended(NamedTuple):
-    """A server that has exited between two times of `time.monotonic_ns`."""
+    """A server that has exited between `running_ns` and `at_ns`, which are times of `time.monotonic_ns`."""
 
     server: Server
     running_ns: int
     at_ns: int
     has_manager: bool
-    """Whether another program may have stopped it on purpose."""
+    """Whether another program, such as a supervisor, may have stopped the server on purpose."""
     is_in_loop: bool
-    """Whether no such program has a socket. Without one, it cannot hear of a fault."""
+    """Whether the manager looks like a plain restart loop: it has no socket, so it cannot learn of a fault and react to it."""
     is_replaced: bool = False
 
     def describe(self, *, is_commanded: bool) -> str:
@@ -53,10 +56,10 @@ class Listener:
         self._running_ns = 0
         self._ended: Ended | None = None
         self._programs = 0
-        """How many elders of a wrapped server were more than shells when it was found."""
+        """For a wrapped server, how many of its elders (see process_table.py) were not PASSIVE when the server was found."""
 
     async def poll(self, first: int, *, is_last: bool = False) -> Ended | None:
-        """Returns the earlier server once, if it has exited. `first` is the first process of the node's program."""
+        """Checks the server. Returns its exit once, or else None. `first` is the PID of the first process of the node's program."""
         asked_ns, old = time.monotonic_ns(), self.server
         if old is not None and self._ended is None:
             if await self._table.is_alive(old):
@@ -74,7 +77,7 @@ class Listener:
         if ended and not (new or is_last or (asked_ns > ended.at_ns + GONE_NS and not ended.has_manager)):
             return None
         if ended and not new and await self._count_programs(first, ended.server) > self._programs:
-            return None  # a script has become a program, which may listen soon
+            return None  # a script has called `exec`; the new program may listen soon
         self.server, self._running_ns, self._ended = new, asked_ns, None
         self._programs = await self._count_programs(first, new) if new else 0
         if ended and new:

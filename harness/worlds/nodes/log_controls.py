@@ -1,7 +1,7 @@
-"""Proves before the load that sunder would find a node's alarms.
+"""Verifies, before the load begins, that sunder would see a node's alarms in its logs.
 
-It writes a known line to the standard error of the server, to the logs that the database names, and to the files for
-assertions. The readers of the run must then find it, wherever pipes and loggers have taken it.
+It writes a known line, the control, to the standard error of the server, to the logs that the database names, and to
+the assertion files. The run's normal log readers must then find that line, even if it passes through pipes and loggers.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class _Control(NamedTuple):
     place: str
     """The number of the stream, or the path."""
     path: str
-    """Where the place leads."""
+    """The file, pipe or socket that `place` resolves to."""
     outcome: str
 
 
@@ -80,7 +80,7 @@ async def prove_logs(cluster: ClusterView, world: NodesWorld) -> None:
 async def _send(
     world: NodesWorld, node: RunningNode, streams: list[str], named: list[str]
 ) -> dict[_Control, bool]:
-    """Says for each control whether it has arrived. Returns none if the process has ended, as a job does."""
+    """Writes the controls to a node, and returns for each whether it arrived. Returns {} if the process exits, as a job does."""
     await node.notice_exits()
     if not node.is_launched:
         return {}
@@ -134,7 +134,7 @@ def _may_arrive(control: _Control) -> bool:
 
 
 def _list_missing(node: RunningNode, found: dict[_Control, bool]) -> list[_Control]:
-    """A stream may lead nowhere if the server writes to a log that the database names."""
+    """Returns the required controls that have not arrived. Streams are not required if a log that the database names is read."""
     patterns = [str(PurePosixPath(FOLDER, each)) for each in node.program.logs]
     has_log = any(has and each.kind == "log" for each, has in found.items()) or any(
         fnmatchcase(path, each) for each in patterns for path in node.log_files.outputs(0)

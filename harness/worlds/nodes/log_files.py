@@ -38,7 +38,7 @@ def is_nowhere(target: str) -> bool:
 
 
 def lost_at(place: str) -> str:
-    """Says that the alarms of a server are lost, because its standard error leads to this place."""
+    """Returns the message for a server whose alarms are lost, because its standard error goes to `place`."""
     return (
         f"the server's standard error goes to {place}, so its alarms are lost. Let it run in the foreground without "
         "redirection, or name the file that gets its stack traces in `logs`"
@@ -51,9 +51,9 @@ class _File:
     """The number of bytes that were copied or skipped."""
     inode: str
     anchor: bytes = b""
-    """The last bytes that were copied. They show whether a file is still the same, under whichever name."""
+    """The last bytes that were copied. They identify the file after a rename, and show whether it was replaced."""
     tried: int = 0
-    """The size at which the file did not look like a log yet."""
+    """The size of the file when `is_log` last rejected it. The file is tested again when its size changes."""
     taken: int = 0
     """The number of lines that `take_text` has returned."""
     rest: str = ""
@@ -70,7 +70,7 @@ class LogFiles(ABC):
     problem = ""
     """Why some lines were not copied."""
     diverted = ""
-    """The pipe or socket that is the server's standard error, unless the node's first process has it too."""
+    """"pipe" or "socket" if the server's standard error goes to one that the node's first process does not share."""
     needs_search = True
     """Whether the node's folders may have logs that no process has open."""
 
@@ -95,9 +95,9 @@ class ShellLogFiles(LogFiles):
         self._files: dict[str, _File] = {}
         self._stderr: set[str] = set()
         self._deleted: set[str] = set()
-        """The deleted files that were open at the last poll. During a rotation, this lasts only a moment."""
+        """The deleted files that were open at the last poll. Log rotation causes this briefly, so only a second sighting counts."""
         self._data: set[str] = set()
-        """The files that have turned out to be no logs."""
+        """The files that have turned out not to be logs."""
         self._began_ns = self._looked_ns = time.monotonic_ns()
         self._is_first = True
         self._bytes = 0
@@ -106,7 +106,7 @@ class ShellLogFiles(LogFiles):
         """Whether the server was down or has changed since the last poll. It may then have replaced its logs."""
 
     def count_from(self, began_ns: int) -> None:
-        """Says that the node has started at this earlier wall-clock time, so that its first lines count too."""
+        """Sets the node's start to an earlier wall-clock time, so that the lines written since then are copied too."""
         self._began_ns = self._looked_ns = time.monotonic_ns() - (time.time_ns() - began_ns)
         self._is_first = False
 
@@ -147,10 +147,11 @@ class ShellLogFiles(LogFiles):
     ) -> None:
         """Copies the new lines of all log files. Raises NodeProblem if the machine does not answer.
 
-        `processes` is a bash command that puts the node's PIDs into the variable `tree`. `root` is the path at which the
-        shell sees the node's files. `named` are patterns for files that are logs for certain. `folders` are searched,
-        if there are any, together with the folders that the processes use. `known` is the log that is read anyway.
-        `first` and `server` are the PIDs of the node's first process, and of the one that serves clients, or 0.
+        `processes` is a bash command that puts the node's PIDs into the variable `tree`. `root` is the path at which
+        the shell sees the node's files. `named` has patterns for files that are certainly logs. If `folders` is not
+        empty, it is searched for logs, together with the folders that the processes use. `known` is the main log, which
+        is read elsewhere. `first` is the PID of the node's first process, and `server` that of the process that serves
+        clients, or 0.
         """
         asked_ns = time.monotonic_ns()
         paths, errors = await self._candidates(processes, root, folders)
@@ -245,7 +246,7 @@ class ShellLogFiles(LogFiles):
         await self._copy(place, file, size, changed_ns, may_repeat=is_replaced and self._is_restarted)
 
     async def _anchor_at(self, place: str, file: _File) -> bytes:
-        """Returns the bytes that stand where the anchor stood. Returns none if they cannot be read."""
+        """Returns the bytes at the anchor's position in the file at `place`. Returns b"" if they cannot be read."""
         return file.anchor and await self._part(place, file.read - len(file.anchor), len(file.anchor))
 
     async def _part(self, place: str, skipped: int, count: int) -> bytes:
@@ -279,7 +280,7 @@ class ShellLogFiles(LogFiles):
             )
 
     async def _copy(self, place: str, file: _File, size: int, changed_ns: int, *, may_repeat: bool) -> None:
-        """Copies new lines up to a size. With `may_repeat`, leaves out those that were copied from an earlier file."""
+        """Copies new lines, up to byte `size`. With `may_repeat`, skips leading lines that were copied before the file was replaced."""
         while file.is_log and file.read < size:
             if self._bytes > BYTES_MAX or (not file.lines and len(self.outputs(0)) >= FILES_MAX):
                 self.problem = (
@@ -307,7 +308,7 @@ class ShellLogFiles(LogFiles):
 
 
 def _cut_last_line(content: bytes) -> bytes:
-    """Leaves an incomplete line for the next read, unless it fills a whole read."""
+    """Returns the content without its incomplete last line, which the next read gets. Keeps a line that fills a whole read."""
     return content[: content.rfind(b"\n") + 1] or (content if len(content) == READ_BYTES_MAX else b"")
 
 

@@ -1,7 +1,7 @@
-"""Lets clients in this process resolve the host names of the nodes, which only the nodes' own name server knows.
+"""Lets clients in this process resolve the host names of the nodes, which otherwise only the nodes' DNS server knows.
 
-Many databases tell their clients the host names of the other members, and certificates contain them too. Drivers that
-resolve names in C, and not through Python, are not reached.
+Many databases send their clients the host names of the other members, and certificates contain these names too. This
+module patches Python's resolver, so it does not help drivers that resolve names in C.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def _look_up(host: Any) -> Sequence[Any]:
     return next((names[name] for names in reversed(_known) if names.get(name)), [host])
 
 
-@cache  # drivers may have kept the new functions, so they stay for good
+@cache  # never undone, because drivers may keep references to the patches
 def _extend_resolver() -> None:
     getaddrinfo, gethostbyname, connect = socket.getaddrinfo, socket.gethostbyname, socket.socket.connect
 
@@ -73,7 +73,7 @@ class Loop(uvloop.Loop):
         return await super().create_connection(protocol_factory, _look_up(host)[0], *more, **options)
 
     def close(self) -> None:
-        """Warns of open streams only after it has closed them.
+        """Closes the loop, and delays the warnings about open streams until it has closed them.
 
         uvloop warns first. If warnings are errors, as in many test suites, it then leaves the stream open and waits forever.
         """

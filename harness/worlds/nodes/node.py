@@ -1,4 +1,4 @@
-"""A node with real processes: what each world must supply for it, and the rules for its starts and exits."""
+"""A node with real processes: the methods that each world must implement, and the shared rules for starts and exits."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ POLL_SHARE = 0.05
 CONNECT_S = 0.3
 """The maximum time for a connection attempt. A machine that is down never answers."""
 SILENT = "no answer"
-"""Why a connection attempt failed, if it was not even refused."""
+"""The reason that is reported for a connection attempt that timed out."""
 HEALTH_S = 30.0
 """The maximum time for a health check, as in Docker."""
 
@@ -70,8 +70,11 @@ class Peer(NamedTuple):
         return [each for each in self.others if ":" in each]
 
     def seen_from(self, receiver: Peer) -> Peer:
-        """Leaves out the addresses that the receiver must not block: those that it has itself, such as that of a
-        bridge for containers, and those from which it is controlled."""
+        """Returns this peer without the addresses that the receiver must not block.
+
+        These are the receiver's own addresses, such as that of a container bridge, and those from which it is
+        controlled over SSH.
+        """
         spared = {receiver.address, *receiver.others, *receiver.callers}
         return self._replace(others=tuple(each for each in self.others if each not in spared))
 
@@ -81,10 +84,10 @@ class NotReady(NodeProblem):
 
 
 class HiddenExits(NamedTuple):
-    """Exits that the state of a program does not show."""
+    """Exits that `state` does not show, because other processes of the node still run."""
 
     exits: Sequence[tuple[str, str]] = ()
-    """Each has the name of its program, and says how it exited. The node's only program has no name."""
+    """For each exit, the name of the program and how it exited. The name is empty if the node runs only one program."""
     first_status: int = 0
     """The exit status of the first process if it has ended. Its children may still run."""
 
@@ -92,9 +95,9 @@ class HiddenExits(NamedTuple):
 class RunningNode(ABC):
     """A node and its machine. One process runs the system under test. It may have children.
 
-    The abstract methods are what a world supplies: `ShellNode` through a root shell, and lockstep through its
-    supervisor. They raise NodeProblem if the machine does not answer. The rest is the same in every world, and
-    implements `NodeControl` and `Controlled`, which describe the methods that have no docstring here.
+    Each world implements the abstract methods: `ShellNode` through a root shell, and lockstep through its supervisor.
+    They raise NodeProblem if the machine does not answer. The other methods are the same in every world. Methods
+    without a docstring are described in the protocols `NodeControl` and `Controlled`, which this class implements.
     """
 
     mechanisms: ClassVar[Mapping[Signal, str]] = {
@@ -105,21 +108,21 @@ class RunningNode(ABC):
     reads_assertions = True
     """Whether sunder reads the files of the Antithesis SDK."""
     has_control_in_log = False
-    """Whether the main log has had the line of the control. If this line is gone later, others are too."""
+    """Whether the control line (log_controls.py) was found in the main log. If it is missing later, the log has lost lines."""
     is_unplugged = False
-    """Whether the machine is silent after a power loss."""
+    """Whether the machine is cut off from the network after a power loss."""
     log_file = LOG
     _commanded_ns = 0
-    """When the last command of the user ended that may end the server."""
+    """The end time of the user's last command that may have stopped the server. NEVER while such a command runs."""
     _launches = 0
     _cause = ""
     """What sunder has done to end the current process."""
     _has_ended = True
-    """Whether `exits` has the exit of the last process."""
+    """Whether the exit of the last process is already recorded in `exits`."""
     _has_failed = False
-    """Whether `exits` has the exit of the first process, whose children still run."""
+    """Whether `exits` already records that the first process has failed, while its children still run."""
     usual_ports = frozenset[int]()
-    """If the program has no port for clients, the ports on which it was first seen to listen during the run."""
+    """For a program without a client port: the ports on which it was first seen listening during the run."""
     _learns_ports = False
     start_order: StartOrder | None = None
     """Decides when the program may restart. None before the run."""
@@ -169,7 +172,7 @@ class RunningNode(ABC):
         self.exits: list[Exit] = []
         """All exits so far. These times, and the following ones, are those of `time.monotonic_ns`."""
         self.log_sizes: list[tuple[int, int]] = [(time.monotonic_ns(), 0)]
-        """Some times, each with the size of the log in bytes. They show when a line was written."""
+        """Samples of (time, size of the log in bytes). They show when each line was written."""
         self.assertions = AssertionFiles()
         self._running_ns = time.monotonic_ns()
         """When the process was last seen alive."""
@@ -187,7 +190,7 @@ class RunningNode(ABC):
 
     @abstractmethod
     async def send(self, name: Signal) -> None:
-        """Sends a signal to the program. Unlike `signal`, it does not excuse the exit."""
+        """Sends a signal to the program. Unlike `signal`, it does not record sunder as the cause of the exit."""
 
     @abstractmethod
     async def state(self) -> State:
@@ -199,7 +202,7 @@ class RunningNode(ABC):
 
     @abstractmethod
     async def take_hidden_exits(self, *, is_dead: bool) -> HiddenExits:
-        """Returns those since the last call."""
+        """Returns the hidden exits since the last call."""
 
     @abstractmethod
     async def kill_children(self) -> None:
@@ -217,15 +220,18 @@ class RunningNode(ABC):
 
     @abstractmethod
     async def run_command(self, command: Sequence[str]) -> Reply:
-        """Runs a command in the program's folder, with its variables. Unlike `execute`, it excuses no exit."""
+        """Runs a command in the program's folder, with its environment. Unlike `execute`, it is never taken as the cause of an exit."""
 
     @abstractmethod
     async def kill_background_commands(self) -> None:
-        """Kills the commands of maintenance. One that outlived a loss of its files could store what no real disk would."""
+        """Kills running maintenance commands.
+
+        If one survived a power loss or a wipe, it could write data that no real disk would hold afterwards.
+        """
 
     @abstractmethod
     async def write(self, path: str, content: bytes) -> None:
-        """Replaces a file with an executable one, and makes its folders."""
+        """Writes an executable file, replacing any old one. Creates missing folders."""
 
     @abstractmethod
     async def empty_data(self) -> None: ...
@@ -250,11 +256,11 @@ class RunningNode(ABC):
 
     @abstractmethod
     async def find_assertion_files(self) -> list[str]:
-        """Returns the files for assertions that the processes name now. A start script may have chosen its own."""
+        """Returns the assertion files that the processes' environments name now. A start script may have set its own path."""
 
     @abstractmethod
     async def write_controls(self, wanted: Sequence[tuple[str, str, str]]) -> list[tuple[str, str]]:
-        """Writes lines where the server would, as `write` in agents/logs.py says."""
+        """Writes control lines to the server's streams and files. `write` in agents/logs.py describes the argument and the result."""
 
     # What only some worlds know
 
@@ -280,21 +286,24 @@ class RunningNode(ABC):
         return None
 
     async def unplug(self) -> None:  # noqa: B027  a host has other programs, whose connections must stay
-        """Silences the machine until the next launch, and sets `is_unplugged`. It neither closes nor refuses connections."""
+        """Cuts the machine off from the network until the next launch, and sets `is_unplugged`.
+
+        As after a real power loss, peers get no answer: their connections are neither closed nor refused.
+        """
 
     async def plug_in(self) -> None:  # noqa: B027  as above
-        """Ends the silence. The machine has forgotten its connections."""
+        """Reconnects the machine after `unplug`. Its earlier connections no longer exist."""
 
     def list_gaps(self) -> list[Gap]:
-        """Returns the features of Linux that programs have asked for, and that this world lacks."""
+        """Returns the gaps: features of Linux that the node's programs have asked for, but that this world does not implement."""
         return []
 
     def find_stack(self, ended: Exit) -> tuple[Frame, ...]:
-        """Returns `Exit.stack`."""
+        """Returns the stack of a process at its exit, for `Exit.stack`. Empty if it is unknown."""
         return ()
 
     def find_gap(self, ended: Exit) -> Gap | None:
-        """Returns the gap that can explain an exit."""
+        """Returns the missing feature of Linux (see `list_gaps`) that may have caused an exit, or None."""
         return None
 
     async def is_healthy(self) -> bool:
@@ -327,7 +336,7 @@ class RunningNode(ABC):
 
     @property
     def launch_environment(self) -> dict[str, str]:
-        """The variables of the present launch. Each gets its own file for assertions, because the SDK empties it."""
+        """The environment of the current launch. Each launch gets its own assertion file, because the SDK truncates the file."""
         return {SDK_OUTPUT: f"{ASSERTIONS}/start-{self._launches}", **self.environment}
 
     @property
@@ -484,11 +493,11 @@ class RunningNode(ABC):
             )
 
     def meet(self, neighbours: Mapping[str, RunningNode]) -> None:
-        """Notes that the whole cluster has started."""
+        """Notes that the whole cluster has started, and remembers all its nodes."""
         self.neighbours, self._learns_ports = neighbours, not self.program.port
 
     async def announce_run(self) -> None:
-        """Tells a command that looks for this file that the run begins."""
+        """Creates the file BEGUN if the program's command mentions it. The file tells the command that the run has begun."""
         if BEGUN in str(self.program.command):
             await self.write(BEGUN, b"")
 
@@ -531,7 +540,7 @@ class RunningNode(ABC):
         return True
 
     async def list_callers(self) -> Callers | None:
-        """Returns None if the callers cannot be seen. Through a tunnel, they look like the node itself."""
+        """Returns the connections to this node, or None if they cannot be seen. Through a tunnel, all seem to be local."""
         is_forwarded = self.endpoint[0] in ("127.0.0.1", "localhost")
         return None if is_forwarded else await self._table.list_callers()
 
@@ -560,7 +569,8 @@ class RunningNode(ABC):
     async def unready(self) -> str:
         """Returns why the program does not serve clients, or "" if it does.
 
-        Without a port for clients, it has to run, and to listen on some port if it did before.
+        A program without a client port counts as ready if it runs. If it listened on ports before, it must listen on at
+        least one.
         """
         if self.is_unplugged:
             return "it has no power"
@@ -576,9 +586,10 @@ class RunningNode(ABC):
         return problem or ("its process does not run" if self.tunnel_port and await self._is_gone() else "")
 
     async def explain_closed_ports(self) -> str:
-        """Says which of the `usual_ports` are closed now, or returns "". Raises NodeProblem.
+        """Returns a message if one of the `usual_ports` is closed now, or else "". Raises NodeProblem.
 
-        The kernel may have chosen another port this time. A port may also move to another node, as a leader's does.
+        Two cases do not count as closed. The kernel may have chosen another ephemeral port this time. And a port may
+        have moved to another node, as a port that only the leader opens does.
         """
         now = await self._table.list_ports() if self.usual_ports else self.usual_ports
         closed = self.usual_ports - now
@@ -609,7 +620,8 @@ class RunningNode(ABC):
                         return True
                     if await self.state() == "dead" and (self.neighbours or not self.will_restart):
                         return False
-                    # The convergence time after a restart begins here, so this must not be much too late.
+                    # The convergence time after a restart counts from when the node is seen ready, so keep the polls
+                    # frequent.
                     await asyncio.sleep(min(max(POLL_S, (time.monotonic() - began) * POLL_SHARE), POLL_S_MAX))
         return False
 

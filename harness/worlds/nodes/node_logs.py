@@ -28,7 +28,7 @@ class NodeLogs:
         """The size of each node's log at that time."""
 
     def ignore_later_output(self, nodes: Iterable[RunningNode]) -> None:
-        """Call this before nodes are stopped only to collect their files."""
+        """Excludes all later output from the checks. Call this before stopping nodes only to collect their files."""
         self._ended_ns = self._provider.read_wall_ns()
         self._log_bytes = {node.name: node.log_sizes[-1][1] for node in nodes}
 
@@ -52,7 +52,7 @@ class NodeLogs:
     async def copy(self, watched: Iterable[str]) -> None:
         unread = dict(self._provider.unread)
         await asyncio.gather(*map(self._provider.copy_log, watched))
-        self._provider.unread = unread  # only the last copy must be complete
+        self._provider.unread = unread  # ignore problems here: only the final copy must be complete
 
     async def take(self, running: RunningNode) -> Output:
         """Returns what a node has written since the last call."""
@@ -101,7 +101,7 @@ class NodeLogs:
 
 
 def _times_by_size(log: bytes, sizes: Sequence[tuple[int, int]]) -> Iterator[Written]:
-    """Says when the lines of a log were written. `sizes` has some times, each with the size of the log."""
+    """Yields when the lines of a log were written. `sizes` has samples of (time, size of the log in bytes)."""
     starts = [0, *accumulate(map(len, log.splitlines(keepends=True)))]
     for (earliest_ns, before), (latest_ns, after) in pairwise(sizes):
         if before < after:

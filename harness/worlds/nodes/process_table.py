@@ -18,7 +18,7 @@ tree() {
 """A bash function that adds a process and all its descendants to the variable `tree`."""
 
 WRAPPERS = frozenset({"sh", "ash", "dash", "bash", "zsh", "busybox", "supervisord", "runsv", "supervise"})
-"""Programs that start a server again, but never decide to stop it. A manager such as Patroni does both."""
+"""Programs that may restart a server, but never decide to stop it. A manager such as Patroni does both."""
 
 
 class Server(NamedTuple):
@@ -31,31 +31,31 @@ class Server(NamedTuple):
 
 
 class Elder(NamedTuple):
-    """A process that is as old as a server, or older. The server's children are younger."""
+    """A process that started no later than the server, such as its supervisor. This excludes the server's children."""
 
     names: set[str]
     has_socket: bool
 
 
 class ProcessTable(Protocol):
-    """The methods raise NodeProblem if the machine does not answer."""
+    """Queries about the processes and sockets of a node. The methods raise NodeProblem if the machine does not answer."""
 
     async def find_server(self, port: int) -> Server | None:
-        """Returns the oldest process that listens on a port for other machines."""
+        """Returns the oldest process that listens on this port. Ignores sockets on loopback addresses."""
         ...
 
     async def is_alive(self, server: Server) -> bool: ...
 
     async def list_elders(self, first: int, server: Server) -> list[Elder]:
-        """Returns those of the process `first` and its descendants that are older than a server."""
+        """Returns the processes in the tree of `first` that started no later than the server, except the server itself."""
         ...
 
     async def list_ports(self) -> frozenset[int]:
-        """Returns the TCP ports on which the node listens for other machines."""
+        """Returns the TCP ports on which the node listens, except on loopback addresses."""
         ...
 
     async def list_callers(self) -> Callers | None:
-        """Returns None if the kernel counts no connections."""
+        """Returns the node's incoming connections, or None if its kernel does not count connections."""
         ...
 
 
@@ -73,7 +73,7 @@ class ShellProcessTable:
         started, pid = min(ages)
         parent, session = int(stats[pid][1]), stats[pid][3]
         programs = await self._name(parent)
-        # A process in another session is a daemon, which its parent may only have adopted.
+        # A process in another session than its parent is a daemon. The parent may have adopted it without starting it.
         is_child = (await self._stat(parent))[3:4] == [session]
         is_wrapped = "s6-supervise" in programs or (is_child and bool(programs & WRAPPERS))
         return Server(started, pid, frozenset(re.findall(r"ino:(\d+)", listed)), is_wrapped)
@@ -104,7 +104,7 @@ class ShellProcessTable:
         return re.sub(r"(?m)^.* (127\.[\d.]+|\[::1]|\[::ffff:127\.[\d.]+]):\d+ .*$", "", listed)
 
     async def _has_socket(self, pid: int) -> bool:
-        """A process whose descriptors are hidden may have one."""
+        """Whether a process has a socket open. Also returns True if its file descriptors cannot be read."""
         files = (await self._remote.run(f"readlink /proc/{pid}/fd/* 2>/dev/null")).output
         return "socket:" in files or not files
 
@@ -113,7 +113,7 @@ class ShellProcessTable:
         return {PurePosixPath(each).name for each in names.output.splitlines()}
 
     async def _stat(self, pid: int) -> list[str]:
-        """Returns the fields of a process that follow its name, or none if there is no such process."""
+        """Returns the fields of /proc/PID/stat that follow the name, or [] if there is no such process."""
         reply = await self._remote.run(f"{print_file(f'/proc/{pid}/stat')} 2>/dev/null")
         fields = reply.output.rpartition(")")[2].split()
         return fields if len(fields) > 19 else []

@@ -21,14 +21,17 @@ LAST_ANSWER_S = 10.0
 """How long to wait for each node at the end of a run."""
 
 LAST_PROBE_S = 3.0
-"""How long a run that ends early looks for the last exits and alarms."""
+"""The time limit for the last search for exits and alarms, in a run that ends early."""
 
 SETTLE_S = 0.5
 """The minimum time from the last request until the last probe of the processes, because a request may cause an exit."""
 
 
 class ProcessWatch:
-    """Watches `nodes`, of which the `serving` ones get clients. `zero_ns` is the monotonic time at which the run began."""
+    """Watches the processes of `nodes`. `serving` names the nodes to which clients connect.
+
+    In the methods, `zero_ns` is the monotonic time at which the run began.
+    """
 
     def __init__(self, nodes: dict[str, RunningNode], serving: Sequence[str]) -> None:
         self.nodes, self._serving = nodes, serving
@@ -63,12 +66,13 @@ class ProcessWatch:
                     await from_each(self.all.values(), partial(_notice_exits, is_last=True))
 
     async def conclude(self, zero_ns: int, *, recovered: bool) -> alarms.Processes:
-        """Returns all exits. If the cluster should have `recovered`, first waits until its nodes are back."""
+        """Returns all exits, and which nodes are down. If the cluster should have `recovered`, first waits for its nodes."""
         settled = time.monotonic() + SETTLE_S * recovered
         watched = self.all
         down = await from_each(watched.values() if recovered else (), _down)
         back = [watched[name] for name, problem in down.items() if not (problem or watched[name].has_left)]
-        # Only a node can take the place of another one.
+        # `await_health` lets one failing check replace another, as after a change of leader. That makes sense only
+        # among serving nodes, so skip the other services that were unhealthy from the start.
         back = [each for each in back if each.name in self._serving or each.name not in self._unhealthy]
         down |= await await_health(back, self._unhealthy)
         await asyncio.sleep(max(0, settled - time.monotonic()))
@@ -104,7 +108,7 @@ class ProcessWatch:
         )
 
     def _convert_exit_times(self, ended: alarms.Exit, zero_ns: int) -> alarms.Exit:
-        """Returns an exit with the times of the run."""
+        """Returns the exit with times relative to the start of the run, and with its stack, gap and cause filled in."""
         has_served = ended.running_ns > self.answered_ns and not (ended.is_job or ended.program)
         early = alarms.PEERS_READY if has_served else alarms.PEERS_STARTING
         node = self.all[ended.node]
@@ -112,7 +116,7 @@ class ProcessWatch:
         if gap and any(
             each.text == gap.text and each.at_ns < zero_ns <= ended.at_ns for each in node.list_gaps()
         ):
-            gap = None  # the node has become ready in spite of it
+            gap = None  # the node became ready despite this missing feature
         return msgspec.structs.replace(
             ended,
             stack=node.find_stack(ended),
@@ -161,7 +165,7 @@ async def _await_ports(node: RunningNode) -> str:
 
 
 def _describe_return(node: RunningNode) -> str:
-    """Says what `_down` has seen of a node that is back."""
+    """Returns the evidence that a node is back, after `_down` has found no problem."""
     if node.program.port:
         return "it was ready for clients"
     return "it listened on its ports" if node.usual_ports else "it ran, and it had never opened a port"

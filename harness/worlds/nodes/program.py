@@ -38,10 +38,10 @@ ASSERTIONS = f"{FOLDER}/assertions"
 """The folder for the output of the Antithesis SDK. Each process gets its own file, because the SDK empties it."""
 
 BEGUN = f"{FOLDER}/begun"
-"""If the command of a node names this file, it exists once the run has begun."""
+"""A marker file that sunder creates when the run begins, if the node's command mentions this path."""
 
 SERVED = f"{FOLDER}/served"
-"""If the command of a node names this file, it exists at each start after the node has served."""
+"""A marker file that sunder creates before each start of a node that has served before, if its command mentions this path."""
 
 JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""
@@ -75,13 +75,13 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     restart_seconds: float = 20.0
     """The maximum time until the program serves clients, if only this node restarts."""
     stop_seconds: float | None = None
-    """The time from the stop signal until SIGKILL. None if the user has named none."""
+    """The grace period between the stop signal and SIGKILL, or None if the user has not set one."""
     needs: dict[str, bool] = {}
-    """The services that must run before each restart, directly or through others, and whether they must be healthy."""
+    """The services that must be running before each restart, including indirect dependencies. True if one must also be healthy."""
     optional: tuple[str, ...] = ()
-    """Those of them with `required: false`."""
+    """The services in `needs` that have `required: false` in the compose file."""
     restarts_with: tuple[str, ...] = ()
-    """Those of them with `restart: true`."""
+    """The services in `needs` that have `restart: true` in the compose file."""
     scrape: bytes = b""
     """A request for the metrics in Prometheus' text format. Empty if the program has no metrics."""
     directory: str = DIRECTORY
@@ -108,7 +108,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def is_like(self, other: Program) -> bool:
-        """Whether nothing but the variable VERSION tells two programs apart, and the command does not use it."""
+        """Whether two programs differ at most in the variable VERSION, and the command does not use that variable."""
         mine, theirs = (
             (each.command, each.start, each.image, each.files, {**each.environment, VERSION: ""})
             for each in (self, other)

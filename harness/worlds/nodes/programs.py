@@ -44,7 +44,7 @@ OF_SUNDER = frozenset(("bash", "sh", "sleep", "python3", "python3.11"))
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 PROGRAMS = f"{HOME}/bin"
-"""In lockstep, this folder leads to the programs in the user's PATH."""
+"""In lockstep, the folder through which nodes reach the programs in the user's PATH."""
 
 OPENED = (
     "java.io",
@@ -146,7 +146,8 @@ class Programs:
         database = self.database
         usual = {} if self.world.uses_images(database) else dict(JAVA)
         if usual and database.packages and all(":" in each for each in database.packages):
-            # Java opens every jar at its start, and Maven has brought all that this database needs.
+            # Java opens every jar on the class path when it starts. Maven has fetched all that this database needs, so
+            # omit the system's jars.
             usual["CLASSPATH"] = f"{FOLDER}:{JARS}/*"
         usual[VERSION] = f"{Releases.of(database).release or getattr(database, 'version', '')}"
         if Releases.of(database).release in self._releases:
@@ -247,7 +248,8 @@ def _find_jars(release: Path) -> list[str]:
 def _together(commands: Mapping[str, str]) -> str:
     """Returns a shell command that runs several programs. It records each exit, and starts the program again.
 
-    A program that exits with the status 0 before the run has done its job. It runs once at each start of the node.
+    A program that exits with status 0 before the run begins counts as a finished setup job. It is not restarted in a
+    loop, but runs once at each start of the node.
     """
     kept = (
         f"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command}\n); "

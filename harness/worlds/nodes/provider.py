@@ -44,7 +44,7 @@ class Provider:
         self.unread: dict[str, str] = {}
         """The nodes whose logs `collect` could not read, with the reasons."""
         self.line_times: dict[str, list[int]] = {}
-        """For each node whose log has the times of the engine: the wall-clock time of each line, in ns."""
+        """For each node whose log has timestamps from the container engine: the wall-clock time of each line, in ns."""
         self._taken: dict[str, int] = {}
         """For each node, how far `take_log` has read."""
         self._supports: dict[str, Support] = {}
@@ -85,7 +85,7 @@ class Provider:
     async def take_log(self, node: str) -> bytes:
         """Returns what the node has printed since the last call. Raises OSError or NodeProblem."""
         await self.copy_log(node)
-        if self.unread.pop(node, ""):  # only the last copy must be complete
+        if self.unread.pop(node, ""):  # a copy may fail here: only the final one must be complete
             return b""
         with self.log(node).open("rb") as file:
             taken = self._taken.get(node, 0)
@@ -106,7 +106,7 @@ class Provider:
         return self._folder / f"{node}.log"
 
     def _save_log(self, node: str, stamped: bytes, began_ns: int = 0) -> None:
-        """Writes a log in which the engine has put a time before each line. Leaves out the lines before `began_ns`."""
+        """Saves a log whose lines begin with the engine's timestamps. Moves these to `line_times`. Omits lines before `began_ns`."""
         times: list[int] = []
         at_ns = began_ns
         with self.log(node).open("wb") as file:
@@ -128,7 +128,7 @@ class Provider:
         )
 
     def examine(self) -> dict[str, Support]:
-        """Finds out which families of faults the machines support. `diagnosis.supports` reads that from `diagnosis.script`."""
+        """Finds out which families of faults the machines support, for example by running `diagnosis.script` on them."""
         raise NotImplementedError
 
     def release(self) -> None:
@@ -154,7 +154,7 @@ class Provider:
 
 
 def choose_address(subnet: IPv4Network, taken: Container[str], former: Sequence[str]) -> str:
-    """Returns a free address of a subnet that was never used, or else the one that was given up first.
+    """Returns an address of the subnet that is not `taken`. Prefers one that was never used, then the earliest in `former`.
 
     >>> choose_address(IPv4Network("10.0.0.0/29"), {"10.0.0.6"}, ["10.0.0.5"])
     '10.0.0.4'

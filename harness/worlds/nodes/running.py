@@ -1,6 +1,6 @@
 """Starts and stops real nodes, and connects clients to them.
 
-Three parts do the rest: `Injector` has the faults, `ProcessWatch` the exits, and `NodeLogs` the output.
+It delegates the rest: `Injector` injects faults, `ProcessWatch` records exits, and `NodeLogs` reads the output.
 """
 
 import asyncio
@@ -265,7 +265,10 @@ class NodesWorld:
             raise NotReady(f"{node.name} does not answer: {node.obstacle}; {await node.log_end()}")
 
     async def _notice_early_exits(self) -> None:
-        """A node that does not start may have been killed in an endless loop. That is a failure, and no error."""
+        """Records the exits during a failed start.
+
+        A node may have died again and again, which is a test failure, not a harness error.
+        """
         async with self._watch.lock:
             await self._watch.notice_exits(fresh_s=0)
 
@@ -432,8 +435,8 @@ class NodesWorld:
     async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
         """Injects a fault.
 
-        After a restart, waits until the nodes answer, or until the time `until_ns`. A pause with such a time ends by
-        itself, and lasts as long as is left until then.
+        After a restart, waits until the nodes answer, or until the time `until_ns`. If `until_ns` is given for a pause,
+        the pause ends by itself at about that time.
 
         Raises Unsupported if the nodes do not support the fault, and NodeProblem if the injection fails.
         """
@@ -445,7 +448,7 @@ class NodesWorld:
 
 
 def _require_names(programs: Mapping[str, Program], addresses: Mapping[str, str]) -> None:
-    """Raises UsageError if a program would start with an address that is no longer right."""
+    """Raises UsageError if a program contains the IP address of a node, which would be wrong after the fault `new-address`."""
     for name, program in programs.items():
         if any(map(program.mentions, addresses.values())):
             raise UsageError(

@@ -54,11 +54,11 @@ class ShellNode(RunningNode):
     """Implements the interface of `RunningNode` with bash and /proc."""
 
     shared_folders: tuple[str, ...] = ()
-    """Folders such as /tmp that are searched for logs too. None on a host, where other programs write there."""
+    """Folders such as /tmp that are also searched for logs. Empty on a host, because other programs write there too."""
     _examined: object = None
     """The processes whose environments were last searched for files with assertions."""
     _background_mark = ""
-    """An entry in the environment of all commands in the background. Empty until the first one begins."""
+    """An environment entry that marks all background commands, so that they can be found. Empty until the first one starts."""
 
     def __init__(self, name: str, address: str, remote: Remote, program: Program) -> None:
         self.copied_logs = ShellLogFiles(remote)
@@ -122,7 +122,8 @@ class ShellNode(RunningNode):
         It signals the program's process group. Some programs start the database outside this group, so the process that
         serves clients and its children also get the signal.
 
-        No process gets it twice. A second SIGTERM ends many programs at once, and hides how they shut down.
+        No process gets the signal twice. A second SIGTERM makes many programs exit immediately, which would skip their
+        normal shutdown.
         """
         listening = f"$(ss -Hltnp 'sport = :{self.program.port}' | grep -o 'pid=[0-9]*')"
         return (
@@ -133,7 +134,7 @@ class ShellNode(RunningNode):
         )
 
     async def pause_for(self, seconds: float) -> State:
-        """Lets the node's own machine resume the program, because a second command would come too late."""
+        """Pauses and resumes the program in one command on the node, because a second command would arrive too late."""
         probe = f"seen=; for each in {self.pid} $tree; do read -r line </proc/$each/stat && set -- ${{line##*) }} && seen+=$1; done"
         reply = await self.remote.run(
             f"{{ {self._define_send()} send STOP; "

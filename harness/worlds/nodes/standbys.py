@@ -1,4 +1,4 @@
-"""Finds out whether a standby without an open port is alive. Its process also runs if it hangs, so its traffic must show this.
+"""Finds out whether a standby without an open port is alive. A hung process still exists, so this looks at its traffic.
 
 A standby is alive if it opens connections or sends datagrams, or if it has read everything that another machine has sent.
 """
@@ -60,9 +60,9 @@ def read_traffic(printed: str) -> Traffic:
 
 
 async def await_life(node: RunningNode, limit_s: float) -> str:
-    """Waits until a node that counts as ready has an open port or shows life. Returns "", or what is missing."""
+    """Waits until a ready node has an open port, or shows traffic. Returns "", or a message if it does neither in time."""
     end = time.monotonic() + limit_s
-    while await node.refuses():  # this may open a connection on the node, so it comes before both probes
+    while await node.refuses():  # `refuses` may open a connection, which must not count as traffic
         earlier = read_traffic((await node.remote.run(SHOW_TRAFFIC)).output)
         await asyncio.sleep(0 if earlier.is_reading else 5 * POLL_S_MAX)
         if read_traffic((await node.remote.run(SHOW_TRAFFIC)).output).shows_life(earlier):

@@ -20,7 +20,7 @@ POLL_S = 0.2
 
 
 class Ordered(Controlled, Protocol):
-    """What the order needs of a node (node.py)."""
+    """The part of `RunningNode` (node.py) that `StartOrder` uses."""
 
     program: Program
 
@@ -36,7 +36,7 @@ class Ordered(Controlled, Protocol):
 
 class StartOrder:
     def __init__(self, nodes: Mapping[str, Ordered], report: Callable[[Deviation], None]) -> None:
-        """`nodes` are those that get faults. Nothing starts the other services again, so no node waits for a dead one."""
+        """`nodes` are the nodes that get faults. Other services are never restarted, so no node waits for one that is dead."""
         self._nodes, self._report = nodes, report
         self._waiting: dict[str, asyncio.Task[None]] = {}
         self._launching = asyncio.Lock()
@@ -55,7 +55,7 @@ class StartOrder:
         return node.name in self._waiting
 
     async def await_launch(self, node: Ordered) -> bool:
-        """Waits until a node is launched. Returns False if that needs another heal."""
+        """Waits until a node is launched. Returns False if a node that it needs is down, so that only a later heal can help."""
         while self.is_waiting(node.name):
             held = {name for name in node.program.needs if self.is_waiting(name)}
             if down := await self._list_down(node) - held:
@@ -77,7 +77,7 @@ class StartOrder:
 
     @asynccontextmanager
     async def changing_faults(self) -> AsyncGenerator[None]:
-        """Launches no node during this block, because a new process gets the faults that are active."""
+        """Delays all launches during this block, because the active faults are changing, and a new process must get them."""
         async with self._launching:
             self._changes += 1
         try:
@@ -86,7 +86,11 @@ class StartOrder:
             self._changes -= 1
 
     async def _launch_later(self, node: Ordered) -> None:
-        """A service may never get healthy without this node, for example for lack of a quorum. So the wait has a limit."""
+        """Waits until the services that a node needs are ready, and then launches it.
+
+        The wait for a health check has a limit. A service may never become healthy without this node, for example for
+        lack of a quorum.
+        """
         began = time.monotonic()
         while other := await self._find_unready(node):
             if await self._list_down(node):
@@ -102,7 +106,7 @@ class StartOrder:
             await node.launch_now()
 
     async def _list_down(self, node: Ordered) -> set[str]:
-        """Returns the nodes that this one needs, and that are dead, or too paused to be healthy."""
+        """Returns the nodes that this one needs and that are dead. Includes paused ones if they must be healthy."""
         return {
             name
             for name, needs_health in node.program.needs.items()

@@ -18,8 +18,9 @@ from sunder.harness.worlds.nodes.process_table import TREE
 MEASURE_S = 20
 FIRST_POLL_S = 0.05
 
-# Forked processes share pages. Their proportional sizes count each page once, but the kernel walks all pages to compute
-# them. So these are read only if the largest process has less than 95 % of the memory.
+# Forked processes share pages, so adding their resident sizes (RSS) counts some pages twice. Proportional sizes (PSS)
+# count each page once, but the kernel must walk all pages to compute them. So the script reads PSS only if the largest
+# process has less than 95 % of the memory.
 # A deleted file takes up its space as long as it is open, although `du` does not see it.
 START = r"""
 [ -z "$usage" ] || exec {usage}<&-
@@ -48,7 +49,7 @@ done < <(timeout -s KILL %(seconds)d stat -L -c '%%h %%d %%i %%b' "${open[@]}")
 """Starts the measurement. It prints `memory KIB`, `files COUNT` and last `disk KIB` to the descriptor `usage`."""
 
 READ = '[ -n "$usage" ] || echo disk; while read -t 0 -u $usage && read -r -u $usage line; do echo "$line"; done 2>&-'
-"""Prints the lines that have arrived, and does not wait for more. In a new shell, prints the last word at once."""
+"""Prints the lines that have arrived, without waiting for more. If the shell was replaced, prints `disk`, which ends the wait."""
 
 END = '[ -z "$usage" ] || exec {usage}<&-; usage='
 

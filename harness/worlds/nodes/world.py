@@ -29,12 +29,15 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class RealWorld(World):
-    """A world with a root shell on the machine of each node. Write `provide`, and you get programs, faults and logs."""
+    """A world with a root shell on the machine of each node.
+
+    A subclass implements `provide`, and inherits programs, faults and logs.
+    """
 
     measures = ("memory", "disk", "files")
 
     moves_controller: ClassVar[bool] = False
-    """Whether the controller runs on Linux, whatever the system of this machine is."""
+    """Whether this world always runs the controller on Linux, even if this machine has another operating system."""
 
     def provide(self, test: Test, folder: Path) -> Provider:
         """Returns the provider of one machine for each of `test.nodes`. It writes their logs to `folder`."""
@@ -81,7 +84,8 @@ class RealWorld(World):
         if issubclass(client, ProcessClient):
             surroundings = Surroundings(folder, provider.run_id, lambda: world.list_endpoints())  # noqa: PLW0108  `world` is made below
             launcher = self._make_launcher(client, surroundings)
-            # A search seldom needs all its clients, and a start takes hardly any simulated time.
+            # Start client processes lazily in a deterministic search: it seldom needs all its clients, and a start
+            # takes hardly any simulated time.
             clients = ClientProcesses(
                 client, launcher, test.concurrency, is_lazy=test.pace.saves_cpu and self.deterministic
             )

@@ -154,10 +154,11 @@ class Process:
         self._write(self._vdso.code + TURN, bytes([self._slot]))
 
     def is_another(self) -> bool:
-        """Whether the process has exited, has started another program, or has got the kernel's functions back."""
+        """Whether the patch is gone: the process has exited, has called `exec`, or has its original vDSO functions again."""
         entry = next(iter(self._vdso.entries))
         try:
-            # The open file will not do: after `vfork`, it shows the parent's memory for as long as the parent lives.
+            # Open the file again. After `vfork`, the file that is already open shows the parent's memory for as long as
+            # the parent lives.
             with open(f"/proc/{self.pid}/mem", "rb", 0) as memory:
                 memory.seek(self._start + entry)
                 return memory.read(8) != self._vdso.jump(entry)
@@ -233,7 +234,7 @@ def true_ns() -> int:
 def measure_boot_ns() -> int:
     """Returns the true time at which the monotonic clock was 0.
 
-    This program may lose its core between two readings, so the quickest sample counts.
+    This program may be preempted between two readings, so it uses the sample that took the least time.
     """
     samples = [(true_ns(), time.monotonic_ns(), true_ns()) for _ in range(SAMPLES)]
     before, steady_ns, after = min(samples, key=lambda each: each[2] - each[0])

@@ -1,9 +1,13 @@
-"""Writes controls into the logs of a process, and follows its files with assertions.
+"""Writes control lines into the logs of a process, and tails the files in which the process reports assertions.
+
+A control is a known line. The harness looks for it later, to prove that it really reads that log.
 
     write PID [[KIND, PLACE, LINE], ...]    prints [[PATH, OUTCOME], ...]
     follow PID GAP PATH...                  prints `PATH<tab>LINE` for each line, until the process ends
 
-Both commands first enter the root of the process, so that none of its links can lead to a file outside.
+If lines of a file may have been lost, `follow` reports a line that consists of GAP and the path.
+
+Both commands first chroot into the root of the process, so that its symbolic links cannot lead to a file outside.
 """
 
 import ctypes
@@ -18,7 +22,7 @@ import sys
 from contextlib import suppress
 
 WRITTEN, SPARED, UNREACHABLE = "written", "spared", "unreachable"
-"""The outcomes besides errors. A file is spared if the next write of its program would overwrite the control."""
+"""The outcomes of `write`, apart from error messages. A file is spared (skipped) if its program would overwrite the control."""
 
 MODIFY, CLOSE_NOWRITE, OPEN = 0x2, 0x10, 0x20
 LETTERS = {MODIFY: "m", CLOSE_NOWRITE: "c", OPEN: "o"}
@@ -26,7 +30,10 @@ POLL_S = 0.05
 
 
 def write(pid: str, wanted: "list[list[str]]") -> "list[tuple[str, str]]":
-    """KIND is `stream` with the number of a descriptor, or `log` or `assertions` with a path."""
+    """Appends each control line in `wanted`, which has entries [KIND, PLACE, LINE]. Returns the path and the outcome of each.
+
+    For the KIND `stream`, PLACE is the number of a file descriptor. For `log` and `assertions`, it is a path.
+    """
     overwritten, root = _list_overwritten(pid), f"/proc/{pid}/root"
     done: dict[int, tuple[str, str]] = {}
     try:
@@ -35,11 +42,11 @@ def write(pid: str, wanted: "list[list[str]]") -> "list[tuple[str, str]]":
             if kind == "stream":
                 link = f"/proc/{pid}/fd/{place}"
                 path = os.readlink(link) if os.path.exists(link) else "nowhere"
-                is_socket = path.startswith("socket:")  # no other process can open it
+                is_socket = path.startswith("socket:")  # another process cannot open a socket through /proc
                 done[number] = path, UNREACHABLE if is_socket else _append(link, line, overwritten)
         if not os.path.samefile(root, "/"):
             os.chroot(root)
-    except OSError:  # the process has ended, or it belongs to a user whom this one may not examine
+    except OSError:  # the process has ended, or this user may not inspect it
         return [(place, UNREACHABLE) for _, place, _ in wanted]
     for number, (kind, place, line) in enumerate(wanted):
         if kind == "assertions" and not os.path.exists(place):
@@ -87,9 +94,10 @@ def _append(path: str, line: str, spared: "set[tuple[int, int]]") -> str:
 
 
 def may_have_lost(events: str, *, is_emptied: bool) -> bool:
-    """Whether a write may have vanished from a file that has not grown. `events` are its LETTERS since the last read.
+    """Whether a write may have been lost from a file that has not grown.
 
-    An SDK empties its file right after it has opened it. That loses nothing if all earlier writes had been read.
+    `events` has the file's inotify events since the last read, as LETTERS. An assertion SDK truncates its file right
+    after opening it. That loses nothing if all earlier writes had been read.
 
     >>> [may_have_lost(each, is_emptied=True) for each in ("omm", "mom", "ocmm")]
     [False, True, True]
@@ -105,12 +113,15 @@ class Tail:
         self._gap, self._paths = gap, paths
         self._libc = ctypes.CDLL(None)
         self.inotify: int = self._libc.inotify_init1(os.O_NONBLOCK)
-        """Negative if the kernel has no more. Then every file that is emptied counts as a gap."""
+        """Negative if the kernel has run out of inotify instances.
+
+        Every truncation of a file then counts as a gap: lines may be lost.
+        """
         self._folders: dict[int, str] = {}
         self._files: dict[int, tuple[str, int]] = {}
         """The path and the descriptor of each inode."""
         self._read: dict[int, tuple[int, bytes]] = {}
-        """The time of change and the content of each inode."""
+        """The modification time and the content of each inode, when it was last read."""
         self._events: dict[str, str] = {}
         self._printed: set[tuple[str, bytes]] = set()
 
@@ -149,7 +160,8 @@ class Tail:
         if (seen.st_mtime_ns, seen.st_size) == (changed_ns, len(old)) and "m" not in events:
             return
         content = os.pread(fd, seen.st_size, 0)
-        # The last line does not count, because a program that does not append overwrites the control.
+        # Leave the last line out of the comparison. It may be the control, which a program overwrites if it does not
+        # append.
         kept = old[: old.rfind(b"\n", 0, -1) + 1]
         is_emptied = len(content) < len(old) or not content.startswith(kept)
         lines = content[0 if is_emptied else len(kept) :].split(b"\n")[:-1]
@@ -170,7 +182,7 @@ def follow(pid: str, gap: str, paths: "list[str]") -> None:
     try:
         process = os.pidfd_open(int(pid))
         os.chroot(f"/proc/{pid}/root")
-    except OSError:  # without this program, the harness counts every emptied file as a gap
+    except OSError:  # without this program, the harness assumes lost lines whenever a file is truncated
         return
     is_told = tail.inotify >= 0
     tail.poll(searches=True)
@@ -182,7 +194,7 @@ def follow(pid: str, gap: str, paths: "list[str]") -> None:
         tail.poll(searches=not is_told)
         select.select(
             [process], [], [], POLL_S / 10
-        )  # the folder may have other files that change all the time
+        )  # limit the rate: other files in the folder may change all the time
 
 
 if __name__ == "__main__":

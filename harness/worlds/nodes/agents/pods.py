@@ -43,7 +43,7 @@ CONTAINER = f"{host.RUN}/container"
 FIFREEZE, FITHAW = 0xC0045877, 0xC0045878
 """The `ioctl` requests that freeze and thaw a file system."""
 NEEDED = ("/", "/etc", "/run", "/tmp", "/var/lib", "/var/lib/kubelet", "/var/lib/containerd", "/var/log")
-"""Folders that the machine itself needs."""
+"""Folders that the machine itself needs. `freeze` refuses a file system that contains one of them."""
 PROBE_S = 2.0
 SERVICE_PORT = 8010
 CHUNK_BYTES = 65_536

@@ -139,9 +139,10 @@ class Disks(Mechanism):
         )
 
     async def _explain_empty(self, nodes: list[RunningNode]) -> str:
-        """Says that the database has stored nothing, or returns "". It may keep its data where no fault reaches it.
+        """Returns a message if the data directories are empty, or else "". The database may keep its data where no fault reaches it.
 
-        The other nodes that serve clients count too, because these ones may be proxies or witnesses.
+        It also checks the other nodes that serve clients, because the given nodes may be proxies or witnesses without
+        data.
         """
         others = (each for each in self.nodes.values() if each.program.port and each not in nodes)
         for node in (*nodes, *others):
@@ -173,7 +174,7 @@ class Disks(Mechanism):
         return await self._send(node, request)
 
     async def _send(self, node: RunningNode, request: DiskRequest) -> DiskAnswer:
-        """Without FUSE, starts the agent only for this request."""
+        """Sends a request to the disk agent of a node. Without FUSE, the agent is started for this request only."""
         agent = self._agents[node.name]
         if not self._has_fuse:
             words = shlex.join(["0", agent.folder, node.program.directory, json.dumps(asdict(request))])
@@ -196,7 +197,7 @@ class Disks(Mechanism):
 
 
 async def _missed_files(node: RunningNode) -> str:
-    """Says that the database writes to files that no disk fault reaches. Returns "" if it does not."""
+    """Returns a message if the database writes to files that no disk fault reaches, or else ""."""
     if not (files := await node.written_outside()):
         return ""
     return (

@@ -1,4 +1,4 @@
-"""Injects faults at failpoints into real nodes. A program on each node (agents/failpoints) traces the database meanwhile."""
+"""Injects faults at failpoints into real nodes. During a fault, a program on the node (agents/failpoints) traces the database."""
 
 import asyncio
 import contextlib
@@ -51,19 +51,22 @@ print("works" if is_traced and is_recent and platform.machine() == "x86_64" else
 """
 
 SAMPLE_S = 0.3
-"""How long one sample of the failpoints takes."""
+"""The duration of one sample, in which the agent records the failpoints that the node passes."""
 SAMPLES_MIN, LEARNS_EVERY = 2, 6
-"""Faults learn until their activity has had this many samples. Later, one in so many does, because it is expensive."""
+"""Each fault first samples the failpoints, until the catalog for its activity has SAMPLES_MIN samples.
+
+After that, only every LEARNS_EVERY-th fault does, because sampling is expensive.
+"""
 SAMPLES_MAX = 15
-"""On a busy machine, a program may pass no failpoint for several samples."""
+"""The maximum number of samples to find a first failpoint. On a busy machine, several samples in a row may be empty."""
 START_S = 3.0
 """The maximum time to learn the failpoints of a recovery."""
 ARMED_COUNTS = (2, 4, 8, 16, 64, 1024)
-"""How many failpoints are armed in each part of the wait. If none of them is reached, the next part adds more."""
+"""How many failpoints are armed in each stage of the wait. If none of them is reached, the next stage arms more."""
 MOMENT_STAGES = 4
 POLL_S, POLLS_MIN = 0.03, 20
 CANDIDATES_MAX = 12
-"""The evidence names this many of the failpoints that came next. A campaign remembers them."""
+"""How many of the runner-up failpoints the evidence lists. A campaign remembers them."""
 STARTING = "start"
 
 
@@ -76,9 +79,9 @@ class Failpoints(Mechanism):
     def __post_init__(self) -> None:
         self._agents = {name: Agent(node, "failpoints") for name, node in self.nodes.items()}
         self._catalogs = defaultdict[str, Catalog](Catalog)
-        """The failpoints of each activity. Those of a calm node have the key ""."""
+        """The known failpoints for each activity (`fault.during`, or STARTING). The key "" stands for no special activity."""
         self._moments = defaultdict[tuple[str, type | None], Catalog](Catalog)
-        """Likewise for ANY_MOMENT, whose samples have no functions. File errors and stops have their own catalogs."""
+        """The same for faults at ANY_MOMENT, whose samples have no functions. File errors and stops have separate catalogs."""
         self._number = 0
 
     @staticmethod
@@ -114,14 +117,14 @@ class Failpoints(Mechanism):
         goes_on = False
         try:
             evidence = await self._inject_at(fault, node, crash, preferred)
-            goes_on = evidence.verified and _is_lasting(fault)  # the agent leaves at the end of the hold
+            goes_on = evidence.verified and _is_lasting(fault)  # the agent detaches at the end of the hold
             return msgspec.structs.replace(evidence, before=before)
         except (
             NodeProblem
         ) as problem:  # the node may have crashed by itself, which the checker `crashes` judges
             return Evidence(False, MECHANISM, began_ns, self.now_ns(), before, {"problem": str(problem)})
         finally:
-            with contextlib.suppress(NodeProblem):  # the program also leaves when its shell ends
+            with contextlib.suppress(NodeProblem):  # the agent also detaches when its shell ends
                 await self._ask(node, FailpointRequest("poll" if goes_on else "leave"))
 
     async def _inject_at(
@@ -146,7 +149,7 @@ class Failpoints(Mechanism):
         if fault.failpoint == ANY_MOMENT:
             choose = self._choose_operations if isinstance(fault, ErrorAtFailpoint) else self._choose_moments
             stages, parts = choose(catalog), MOMENT_STAGES
-        elif isinstance(fault, ErrorAtFailpoint):  # each stage would begin its count anew
+        elif isinstance(fault, ErrorAtFailpoint):  # a new stage would restart the count of `skip`
             stages, parts = [failpoints], 1
         else:
             # A recovery passes most failpoints only once, so its failpoints are armed together.
@@ -194,7 +197,8 @@ class Failpoints(Mechanism):
     def _get_catalog(self, fault: FailpointFault, activity: str) -> Catalog:
         if fault.failpoint != ANY_MOMENT:
             return self._catalogs[activity]
-        # File errors and stops must not use up the turns that crashes get at rare moments (`log-rewritten-in-place`).
+        # File errors and stops get separate catalogs. Otherwise, their hits would count against rare moments, and
+        # crashes would be aimed there less often (see the planted bug `log-rewritten-in-place`).
         outcome = type(fault) if isinstance(fault, ErrorAtFailpoint | StopAtFailpoint) else None
         return self._moments[activity, outcome]
 
@@ -221,14 +225,18 @@ class Failpoints(Mechanism):
         return catalog.choose(Draws(self.seed), self._number, usual, wanted)
 
     def _choose_moments(self, catalog: Catalog) -> Iterator[list[str]]:
-        """Yields the MOMENT_STAGES. The second choice knows what the node has passed during the first one."""
+        """Yields the moments to arm in each of the MOMENT_STAGES stages.
+
+        The first two stages share one choice. The third chooses again, knowing what the node has passed since. The last
+        arms all.
+        """
         first = catalog.choose_moments(Draws(self.seed), self._number)
         yield from (first, first)
         yield catalog.choose_moments(Draws(self.seed, "again"), self._number)
         yield [*MOMENTS]
 
     def _choose_operations(self, catalog: Catalog) -> Iterator[list[str]]:
-        """Does the same for the file operations that can fail."""
+        """Yields the file operations to arm for an error in each stage. The last stage arms all of them."""
         for stage in range(MOMENT_STAGES - 1):
             yield catalog.choose_operations(Draws(self.seed, stage), self._number)
         yield [ANY_OPERATION]
@@ -260,7 +268,8 @@ class Failpoints(Mechanism):
     ) -> tuple[FailpointAnswer, int]:
         """Arms one stage after another, until a hold has ended.
 
-        Returns the agent's last answer, and when the stage began that was reached, or else the present time.
+        Returns the agent's last answer, and the start time of the stage in which a failpoint was reached. If none was
+        reached, that time is the current time.
         """
         goes_on = _is_lasting(fault) or isinstance(fault, StopAtFailpoint)
         arm = FailpointRequest(
@@ -292,7 +301,7 @@ class Failpoints(Mechanism):
         if not seen.held_ns:
             seen = await ask(FailpointRequest("leave"))
             seen.held_ns = 0  # a hold may have ended just before, but the thread has gone on since then
-        if fault.failpoint in ("", ANY_MOMENT):  # the node may have passed new ones
+        if fault.failpoint in ("", ANY_MOMENT):  # the node may have passed failpoints that are not known yet
             catalog.add({name: publisher for name, publisher in passed.items() if name not in catalog.seen})
         return seen, armed_ns if seen.reached else self.now_ns()
 

@@ -213,7 +213,7 @@ def blocking_rules(sources: Iterable[Peer], mode: Mode) -> tuple[list[str], list
     """
 
     def verdicts(icmp: str) -> list[str]:
-        # The kernel itself sends ICMPv6 to find its neighbours. A rule of their own keeps these packets out of the count.
+        # The kernel itself sends ICMPv6 for neighbour discovery. A separate rule keeps these packets out of the count.
         of_kernel = [f"-p {icmp} -j DROP"] if icmp == "icmpv6" else []
         if mode != "reject":
             return [*of_kernel, "-j DROP"]

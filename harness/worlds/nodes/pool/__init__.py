@@ -1,1 +1,1 @@
-"""A shortcut for high rates: client processes perform whole operations, and not one call at a time (pool.py)."""
+"""An optimization for high rates: client processes perform whole operations, instead of single calls (pool.py)."""

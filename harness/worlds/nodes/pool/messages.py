@@ -1,4 +1,4 @@
-"""What the pool and its workers tell each other."""
+"""The messages between the pool and its workers."""
 
 from collections.abc import Mapping
 from typing import NamedTuple
@@ -41,19 +41,19 @@ class Abandon(NamedTuple):
 
 
 STOP = b""
-"""The ticket that ends a worker. Every other ticket is an `Ask`."""
+"""The ticket that ends a worker. A ticket is a datagram from the pool; every other one is an encoded `Ask`."""
 
-# Workers write events as lines of JSON. Notes for the pool travel among them. They are events too, whose process is
-# the worker's number as text, and whose `f` is one of these names.
+# Workers write events as lines of JSON. They send notes to the pool in the same stream. A note has the form of an
+# event: its process is the worker's number as a string, and its `f` is one of the names below.
 
 CONNECTING = "connecting"
 """The value says whether the client is connecting. If so, it has not sent the open request."""
 
 LEARNED = "learned"
-"""The value has the methods that are understood, and the arguments of `sockets.add`."""
+"""The value has the client's methods that have returned a correct answer, followed by the arguments for `sockets.add`."""
 
 PIECE = "piece"
-"""The value is a piece of some lines that are too long for one atomic write. The key says whether it is the last."""
+"""The value is one piece of output that is too long for an atomic write. The key is true for the last piece."""
 
 ENDED = "ended"
 """The worker will write no further event, and make no further call."""

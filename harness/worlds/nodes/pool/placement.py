@@ -1,4 +1,4 @@
-"""Decides where the clients of a run on real nodes work: in sunder's own process, or in processes of their own."""
+"""Decides where the clients of a run on real nodes execute: in sunder's own process, or in separate processes."""
 
 import sys
 
@@ -8,22 +8,22 @@ from sunder.workloads import BUILT_IN_WORKLOADS, WATCH
 from sunder.workloads.several import parts_of
 
 RATE_MIN = 2_000
-"""From this rate on, clients run in processes. One process cannot send much more."""
+"""At this rate or above, clients run in separate processes. A single process cannot send many more operations per second."""
 
 WORKERS_MAX = 250
 """The socket must have room for a ticket for each worker."""
 
 KEYS_MAX = 1_000
-"""The limit for workloads with all keys in one operation, which must fit into a ticket."""
+"""The maximum number of keys if one operation names all of them. The operation must fit into one ticket (pool.py)."""
 
 
 def needs_processes(test: Test) -> bool:
-    """Whether clients in Python leave sunder's process. A replay gets the same answer as its run."""
+    """Whether Python clients run in separate processes. The answer is the same for a run and for its replay."""
     return "client" in test.families or suits_pool(test)
 
 
 def suits_pool(test: Test) -> bool:
-    """Whether these processes can perform whole operations of the load, and the rate calls for that."""
+    """Whether the run should use a pool: its rate is high, and nothing prevents workers from performing whole operations."""
     return _is_fast(test) and not find_obstacle(test)
 
 

@@ -49,22 +49,25 @@ from sunder.workloads import BUILT_IN_WORKLOADS
 from sunder.workloads.several import parts_of
 
 FEED_NS_MIN, FEED_NS_MAX, BATCH = 2 * MS, 20 * MS, 128
-"""The pool sends tickets when the workers have taken about BATCH of them, but within these limits. It costs time to wake up."""
+"""The pool refills the socket after the workers have taken about BATCH tickets, because each wake-up costs time.
+
+The time between two refills stays between FEED_NS_MIN and FEED_NS_MAX.
+"""
 
 AHEAD_NS = 4 * FEED_NS_MAX
-"""As many tickets may wait as the workers take in this time, if the socket has room for them."""
+"""The pool queues as many tickets as the workers take in this time, if the socket has room for them."""
 
 POLL_S = 0.1
 """The time between two polls of a process, and of the time limits and routes of its workers."""
 
 STALE_NS = SECOND
-"""If no operation begins for this long, the pool takes back its tickets, and forgets those that dead workers took."""
+"""If no operation begins for this long, the pool drops the queued tickets, and stops counting those that dead workers took."""
 
 CONFIRM_NS = 2 * SECOND
 """How long a process may take to confirm that a worker has ended."""
 
 LAG_EVENTS_MAX = 60_000
-"""At the highest rate, clients wait while the judge is this many events behind."""
+"""If the rate is unlimited, clients pause while the checkers are more than this many events behind."""
 
 BUFFER_BYTES = 256 * 1024
 ERRORS_MAX = 10
@@ -77,11 +80,11 @@ class _Worker:
     process: int
     """Its current process number in the history."""
     routes: Routes | None = None
-    """The latest routes that it has got. None until it has started."""
+    """The routes that the pool last sent to the worker. None until it has started."""
     has_ended: bool = False
     abandoned_ns: int = NEVER
     reason: str = CLIENT_EXITED
-    """The error of its open operation, if it ends."""
+    """The error to record for the worker's open operation if the worker ends."""
     heard_ns: int = 0
     """When the pool last read one of its events. Its current call began before that."""
     is_connecting: bool = False
@@ -91,7 +94,11 @@ class _Worker:
 
 
 class Pool:
-    """The workers of a run. Let the interpreter run what `start` returns, then call `finish`, and always `close`."""
+    """The workers of a run.
+
+    Call `start`, and pass its result to the interpreter as the generator. Then call `finish`. Always call `close` at
+    the end.
+    """
 
     def __init__(
         self,
@@ -190,7 +197,7 @@ class Pool:
         return Pending(ctx.time + min(max(FEED_NS_MIN, BATCH * self._gap_ns), FEED_NS_MAX), steady=True), self
 
     def _is_judge_behind(self) -> bool:
-        """Whether clients without pauses must wait for the judge."""
+        """Whether the rate is unlimited, and the checkers are so far behind that the clients must pause."""
         return self._test.rate == math.inf and self._output.count_unjudged() > LAG_EVENTS_MAX
 
     def _send_tickets(self, ctx: Context, wanted: int) -> bool:
@@ -317,7 +324,7 @@ class Pool:
             process.kill()
 
     def _explain_lateness(self, worker: _Worker, now_ns: int) -> str:
-        """Returns why the pool waits no longer for a worker, or ""."""
+        """Returns the reason to abandon a worker, or "" if the pool should keep waiting for it."""
         timeout_seconds = self._test.database.client.timeout_seconds
         # Allow a moment more, because many drivers have the same time limit, and then end the call themselves.
         is_late = 0 < timeout_seconds < (now_ns - worker.heard_ns) / 1e9 - POLL_S
@@ -329,7 +336,7 @@ class Pool:
 
     def _make_job(self, worker: _Worker, routes: Routes) -> Job:
         test, cluster = self._test, self._cluster
-        # The smallest difference has the least delay between the two clock readings.
+        # Take the smallest of five differences: it has the least delay between the two clock readings.
         zero_ns = min(-self._now_ns() + time.monotonic_ns() for _ in range(5))
         return Job(
             worker.process,

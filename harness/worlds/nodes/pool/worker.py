@@ -45,10 +45,10 @@ from sunder.workloads.workload import Workload
 TICKET_BYTES_MAX = 64 * 1024
 
 NICENESS = 5
-"""Workers use all processor time that they can get. The database and the injection of faults must come first."""
+"""Workers use all the CPU time that they can get. Their lower priority lets the database and the fault injection run first."""
 
 REPORT_NS = 100 * MS
-"""The minimum time between two notes about what a worker has learned."""
+"""The minimum time between two LEARNED notes of a worker."""
 
 PIECE_BYTES = PIPE_BUF * 2 // 3 - 100
 """A piece of this size fits into one atomic write, with its envelope and in Base64."""
@@ -92,11 +92,11 @@ def _is_async(client: type[Client]) -> bool:
 
 
 class _Closed(BaseException):
-    """Ends a worker whose events nobody takes. No handler for the errors of a client may catch this."""
+    """Ends a worker whose outbox is closed. It is no `Exception`, so that handlers for client errors do not catch it."""
 
 
 class _Outbox:
-    """Takes the place of the recorder. Writes an invocation at once, and a completion with the next event or `flush`."""
+    """Replaces the recorder in a worker. Writes an invocation immediately, and a completion with the next invocation or `flush`."""
 
     def __init__(self, pipe: int, name: str, zero_ns: int) -> None:
         self._pipe, self._name, self._zero_ns = pipe, name, zero_ns
@@ -261,7 +261,7 @@ class _Worker:
     def _choose(self, connected: Node | None) -> Node | None:
         choices = self._routes.choices
         chosen = choices.get(connected) or choices[None]
-        if chosen is None:  # no node leads, so look for news at the next attempt
+        if chosen is None:  # there is no leader, so use the latest routes in the next attempt
             self._routes = self.latest_routes
         return chosen
 
@@ -278,7 +278,7 @@ class _Worker:
 
 
 class _Connection(DriverConnection):
-    """Tells the pool while it connects, because an operation that gets no further has certainly failed."""
+    """Tells the pool when it is connecting. An operation that is abandoned in this state has certainly failed."""
 
     announce: Callable[[bool], None]
 

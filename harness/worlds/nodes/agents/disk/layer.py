@@ -404,7 +404,7 @@ class Layer:
 
 
 def _fit(content: bytes, body: memoryview) -> bytes:
-    """Answers a request that begins with the size of its buffer. Without a buffer, it asks for the size."""
+    """Answers an xattr request, which begins with the size of its buffer. A size of 0 asks only for the size of the content."""
     (room,) = struct.unpack_from("<I", body)
     if 0 < room < len(content):
         raise OSError(errno.ERANGE, "")

@@ -1,9 +1,8 @@
-"""Learns the failpoints of a node's processes, and holds a thread at one of them.
+"""Discovers the failpoints of a node's processes, and holds a thread at one of them.
 
     python3 -m agents.failpoints SHELL FOLDER
 
-The program answers each `FailpointRequest` in FOLDER (see requests.py), until the process SHELL exits.
-The program leaves by itself before it exits, and if the harness sends no request for LEASE_S.
+The program detaches from the processes before it exits. It also detaches if the harness sends no request for LEASE_S.
 """
 
 import contextlib
@@ -108,7 +107,8 @@ def _send(pids: set[int], number: int) -> None:
 def main() -> None:
     shell, folder = sys.argv[1:]
     requests, control = Requests(folder), Control()
-    # A signal must not end this program between two changes of a process, so it is only noticed in the loop.
+    # A signal must not end this program while it is modifying a process. So block the signals, and check for them in
+    # the loop.
     endings = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD, *endings})
     try:

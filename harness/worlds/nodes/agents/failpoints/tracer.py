@@ -1,12 +1,12 @@
-"""Follows all threads of a node with ptrace, notes the failpoints that they pass, and holds one of them at an armed failpoint.
+"""Traces all threads of a node with ptrace, records the failpoints that they pass, and holds one thread at an armed failpoint.
 
-A function gets a breakpoint, which is removed at its first hit. System calls stop a thread twice, so they are followed
-only while they are needed. A breakpoint without a tracer would crash the program. So `leave` first restores the code,
-and then lets a thread go only when no trap is on its way to it. Forked children inherit breakpoints, so they are
-followed too, and `attach` waits for the forks that began before it.
+A function gets a breakpoint, which is removed at its first hit. Tracing system calls stops a thread twice per call, so
+it is only on while needed. A breakpoint without a tracer would crash the program. So `leave` first restores the code,
+and then detaches from each thread only when no SIGTRAP is pending for it. Forked children inherit breakpoints, so they
+are traced too, and `attach` waits for forks that were already in progress.
 
-If this program itself gets SIGKILL, the kernel kills the processes that it follows. Otherwise, they would die at a
-breakpoint, which looks like a crash.
+If this program itself gets SIGKILL, the kernel kills the traced processes. Otherwise, they would die at a breakpoint,
+which would look like a crash of the database.
 """
 
 import contextlib
@@ -49,11 +49,11 @@ _AT = ctypes.addressof(_BUFFER)
 
 
 class Tracer:
-    """Follows the threads from `attach` until `leave`. Call `step` until `is_idle`."""
+    """Traces the threads from `attach` until `leave`. Keep calling `step` until `is_idle` is true."""
 
     def __init__(self, directory: str) -> None:
         self.seen: dict[str, str] = {}
-        """The failpoints that threads have passed, each with the publisher of its function."""
+        """The failpoints that threads have passed, each with the `publisher` of its function (machine/failpoints/functions.py)."""
         self.reached = ""
         """The armed failpoint at which a thread is held, or was held."""
         self.reached_ns = 0
@@ -78,16 +78,16 @@ class Tracer:
 
     @property
     def pids(self) -> set[int]:
-        """The processes that are followed."""
+        """The processes that are being traced."""
         return self._processes.keys() & self._threads.keys()
 
     def attach(self, pids: Iterable[int]) -> None:
-        """Begins to follow these processes. Raises OSError if none of them can be traced. SIGCHLD must be blocked."""
+        """Starts to trace these processes. Raises OSError if none of them can be traced. SIGCHLD must be blocked."""
         error, deadline = 0, time.monotonic() + ATTACH_S
         for pid in pids:
             tried = set[int]()
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                # A thread may start another one before it is followed.
+                # List the threads repeatedly, because a thread may start another one before it is traced.
                 while new := {*map(int, os.listdir(f"/proc/{pid}/task"))} - tried - self._threads.keys():
                     tried |= new
                     for thread in new:
@@ -96,15 +96,16 @@ class Tracer:
                         else:
                             self._threads[thread] = self._find_process(pid)
                             LIBC.ptrace(INTERRUPT, thread, 0, 0)
-                    # The kernel does not report a `fork` or `clone` that has already begun. Its child would inherit
-                    # breakpoints without a tracer. A thread that stops has finished such a call.
+                    # The kernel does not report a `fork` or `clone` that was already in progress. Its child would
+                    # inherit breakpoints without a tracer. So wait until each thread has stopped once: by then, it has
+                    # finished any such call.
                     while (new & self._threads.keys()) - self._stopped and time.monotonic() < deadline:
                         self.step(0.001)
         if error and not self._threads:
             raise OSError(error, f"its processes cannot be traced ({os.strerror(error)})")
 
     def learn(self) -> None:
-        """Notes all failpoints from now on."""
+        """From now on, records in `seen` every failpoint that a thread passes."""
         self._watch(lambda name: True, follows_calls=True)
 
     def arm(self, patterns: list[str]) -> None:
@@ -134,7 +135,7 @@ class Tracer:
                 self._forget(thread)
 
     def leave(self) -> None:
-        """Removes all breakpoints, and begins to let all threads go, except the one that is held."""
+        """Removes all breakpoints, and starts to detach from all threads except the held one."""
         if not self._is_leaving:
             self._is_leaving = True
             for process in self._processes.values():
@@ -156,7 +157,7 @@ class Tracer:
             self._processes.popitem()[1].code.close()
 
     def step(self, wait_s: float) -> None:
-        """Handles the stops of threads for this long, or until one reaches an armed failpoint. SIGCHLD must be blocked."""
+        """Handles ptrace stops for `wait_s`, or until a thread reaches an armed failpoint. SIGCHLD must be blocked."""
         deadline, reached = time.monotonic() + wait_s, self.reached
         while self._threads and reached == self.reached and (left := deadline - time.monotonic()) > 0:
             try:
