@@ -1,19 +1,26 @@
 """Jitter: messages between nodes are sometimes late, and syncs are sometimes slow.
 
-Many bugs need an old message that arrives after a newer one, or a crash while one is on its way. Jitter is no fault. It
-lasts for the whole run and stays far below the timeouts, so it needs no heal, and it explains no error.
+Many bugs need an old message that arrives after a newer one, or a crash while a message is in flight. Jitter does not
+count as a fault. It lasts for the whole run and stays far below the timeouts, so it needs no heal, and it excuses no
+error.
 """
 
 from sunder.machine.draws import Draws, table_of
 
 JITTER_DRAWS = "weather"
-"""The purpose of its random numbers. Another name would change the run of every seed."""
+"""The label from which the random numbers of jitter are derived. It keeps its old name, because another would change every run."""
 
 DOUBLINGS, PERMILLE_EACH = 7, 18
-"""One delay in eight is not 0. Each doubling from 1/128 of the longest delay is then equally likely."""
+"""The distribution of the extra delays. About one delay in eight is not 0.
+
+Those range from 1/128 of the longest delay to the longest, and each doubling of that range is equally likely.
+"""
 
 SPELL_LENGTH, CLOGS = 8, (0, 0, 1 / 16, 1 / 8)
-"""How long a link stays clogged or free, and its equally likely delays meanwhile. The unit is the longest delay."""
+"""A link stays congested (clogged) or free for a spell of SPELL_LENGTH. Each spell draws its minimum delay from CLOGS.
+
+Both are in units of the longest delay.
+"""
 
 
 def list_delays_ns(longest_ns: int) -> list[int]:
@@ -27,9 +34,10 @@ def list_delays_ns(longest_ns: int) -> list[int]:
 
 
 def draw_clog_ns(draws: Draws, link: tuple[str, str], now_ns: int, longest_ns: int) -> int:
-    """Returns the least delay of all messages in this direction at this time.
+    """Returns the minimum delay of all messages on a link, in this direction and at this time.
 
-    On a fast link, each answer arrives before the next message leaves. Only a clogged one has many on their way at once.
+    On a fast link, each answer arrives before the next message leaves. Only a congested link has many messages in
+    flight at once.
     """
     spell = now_ns // max(1, SPELL_LENGTH * longest_ns)
     return int(longest_ns * CLOGS[draws("clog", *link, spell) % len(CLOGS)])

@@ -1,7 +1,7 @@
 """Tells a database's logs from its data.
 
-A log must look like one by its name and by its first lines. A write-ahead log is data, although its name may end with
-`.log`: it contains whatever clients have written.
+A file counts as a log if both its name and its first lines look like one, or if it begins with a sanitizer report. A
+write-ahead log is data, although its name may end with `.log`: it contains whatever clients have written.
 """
 
 import re
@@ -9,7 +9,7 @@ import re
 BYTES_MAX = 64_000_000
 """The maximum size of all log files of one node."""
 HEAD_BYTES = 2000
-"""How much of a file decides whether it is a log."""
+"""How many bytes from the start of a file `is_log` examines."""
 
 LOG_NAME = r".*(\.(log|err|out)|/(LOG|log|stderr|stdout|nohup)(\.txt)?|/logs?/[^/]*)"
 DATA_NAME = re.compile(

@@ -1,1 +1,1 @@
-"""A disk that loses unsynced data. FUSE puts it under real nodes, and the supervisor under those in lockstep."""
+"""A disk that loses unsynced data. Real nodes use it through FUSE, and nodes in lockstep through the supervisor."""

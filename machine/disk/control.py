@@ -35,7 +35,7 @@ DAMAGED_FILES_MAX = 20
 
 
 class FileSystem(Protocol):
-    """What serves the calls of the database: FUSE, or lockstep. `Layer` in the disk agent describes the methods."""
+    """The layer that serves the database's file calls: FUSE or lockstep. `Layer` in the disk agent describes the methods."""
 
     faults: Faults
     power_cut: bool

@@ -19,7 +19,10 @@ class Faults:
         return self.failed + self.late + self.refused
 
     def fit(self, content: bytes, old_bytes: int) -> bytes:
-        """Returns the part of a write that fits. The first `old_bytes` need no new space. Raises OSError (ENOSPC) if none does."""
+        """Returns the part of a write that fits on the disk. Raises OSError (ENOSPC) if nothing fits.
+
+        The first `old_bytes` overwrite existing data, so they need no new space.
+        """
         if self.room is None:
             return content
         inside = max(0, min(len(content), old_bytes))

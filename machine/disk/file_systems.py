@@ -1,6 +1,7 @@
 """The models of a file system. They differ in what survives a power loss although the program has not synced it.
 
-Decision 015 has the source of each rule.
+A name is a directory entry. Creating, renaming or deleting a file changes names. Decision 015 (docs/decisions/) has the
+source of each rule.
 """
 
 from typing import Literal, NamedTuple
@@ -8,17 +9,17 @@ from typing import Literal, NamedTuple
 FileSystemName = Literal["ext4", "linux", "posix"]
 
 DEFAULT_FILE_SYSTEM: FileSystemName = "linux"
-"""Loses whatever one of ext4, XFS and btrfs can lose."""
+"""The model `linux` can lose anything that at least one of ext4, XFS and btrfs can lose."""
 
 RENAMED_CONTENT, OLDER_NAMES = "renamed content", "older names"
 """The kinds of losses that ext4 prevents."""
 
 BEYOND_EXT4 = "beyond ext4"
-"""The entry in the evidence of a power loss that lists these kinds."""
+"""The key in the evidence of a power loss that lists which of these kinds occurred."""
 
 
 class Rules(NamedTuple):
-    """What a file system does beyond POSIX."""
+    """The guarantees that a file system gives beyond POSIX."""
 
     syncs_on_replace: bool = False
     """If a file replaces another one, its new content becomes durable with the rename, or a moment later."""
@@ -27,9 +28,9 @@ class Rules(NamedTuple):
     syncs_own_name: bool = False
     """A sync of a file or folder makes its own name durable, and those of the new folders above it."""
     commits_in_order: bool = False
-    """Names that nobody syncs become durable in the order of their changes."""
+    """Name changes that are never synced become durable in the order in which they were made."""
     has_log: bool = False
-    """A sync may also save some other names, ahead of that order."""
+    """A sync may also make some unrelated name changes durable, out of order, as the log of btrfs does."""
     commit_intervals: int = 5
     """A name becomes durable without a sync after this many whole intervals of 5 seconds."""
 

@@ -25,7 +25,7 @@ JOURNAL_BYTES_MAX = 64 << 20
 written them to disk."""
 
 WRONG_SIZE_ODDS = 8
-"""Of this many growing files that lose scattered writes, one also gets a size that does not match its data."""
+"""If a growing file loses a random subset of its writes, there is a chance of 1 in this number that its size is wrong too."""
 
 BLOCK = 1 << 16
 """The number of bytes that `list_blocks` reads at a time."""
@@ -59,7 +59,7 @@ class Lost:
         """The kinds of these losses that ext4 would have prevented."""
 
     def count(self, *, is_torn: bool, is_renamed: bool) -> None:
-        """Counts one damaged write. `is_renamed` means that ext4 protects it, because its file has replaced another."""
+        """Counts one damaged write. `is_renamed` means that its file has replaced another one, so ext4 would have kept the write."""
         if is_torn:
             self.torn += 1
         else:
@@ -94,7 +94,7 @@ class Write:
         self.old = old
         self.size = size
         self.new_pages = new_pages
-        """The pages that had no block before."""
+        """The pages for which no disk block was allocated before this write."""
         self.transaction: Transaction | None = None
         self.has_freed_blocks = False
         """Whether a sync of later pages has made this truncation durable, except within its own page."""
@@ -109,12 +109,12 @@ class Write:
 
     @property
     def pages(self) -> range:
-        """A change of the size counts as one page."""
+        """The pages that the write touches. A change of the size counts as one page."""
         return list_pages(self.offset, len(self.new or b"") or 1)
 
     @property
     def sectors(self) -> range:
-        """Empty for a change of the size."""
+        """The sectors that the write touches. Empty for a change of the size."""
         if not self.new:
             return range(0)
         return range(self.offset // SECTOR_BYTES, -(-(self.offset + len(self.new)) // SECTOR_BYTES))
@@ -145,7 +145,7 @@ class Inode:
 
     @property
     def path(self) -> str:
-        """Leads to the inode itself, even if it is a symbolic link."""
+        """A path that refers to the inode itself, even if it is a symbolic link."""
         return f"/proc/self/fd/{self.fd}"
 
     def __del__(self) -> None:
@@ -170,7 +170,7 @@ class File(Inode):
         self.aged = 0
         """The number of writes at the last call of `expire`."""
         self.renamed = 0
-        """The number of writes when the file last replaced another one, if ext4 protects them."""
+        """The number of writes at the time when the file last replaced another one, if ext4 would protect those writes."""
         self.transactions = Transactions()
         self.created_in = Transaction()
         self._is_preallocated = False
@@ -179,7 +179,7 @@ class File(Inode):
         self.journal_bytes = 0
         self.unreadable: set[int] = set()
         self._hole = range(0)
-        """The bytes that a write beyond the end has skipped, and that no later write has reached."""
+        """The byte range that a write beyond the end of the file has skipped, and that no later write has reached."""
 
     @property
     def last(self) -> int:
@@ -210,12 +210,12 @@ class File(Inode):
         return self.created_in
 
     def _needs_blocks(self, write: Write, pages: range | None = None) -> bool:
-        """Whether the write has filled a hole in these pages, or in any, and its data is still there and unsynced."""
+        """Whether the write has filled a hole in `pages` (None means all pages), and that data is still present and unsynced."""
         unsynced = {*write.new_pages} - {*write.synced_pages}
         return any(_has_block(self.fd, page) for page in unsynced if pages is None or page in pages)
 
     def count_allocated(self, offset: int) -> int:
-        """Returns how many bytes can be written here without new space. A hole has none, although it makes the file longer."""
+        """Returns how many bytes can be written at `offset` without new disk space. A hole counts as unallocated."""
         return (self._hole.start if self._hole and offset < self._hole.stop else self.size) - offset
 
     def read(self, size: int, offset: int) -> bytes:
@@ -325,7 +325,10 @@ class File(Inode):
         mood = draws.below(8, "mood", name) if written_back else 0
         dropped, torn = lost.writes, lost.torn
         stale, stale_from, grows_from = set[int](), math.inf, synced
-        # A torn tail is the commonest damage, but chance alone would rarely tear a short write.
+        # `mood` selects the damage. 0 loses all unsynced writes, and 1 keeps all. 2 and 3 keep a random subset. 4 to 7
+        # keep the writes up to a torn one, if any write spans several sectors, and otherwise act like 2.
+        # A torn tail has its own cases because it is the commonest damage, but a random subset would rarely tear a
+        # short write.
         cuts = [(n, at) for n, each in enumerate(writes, first) if n >= synced and (at := each.sectors[1:])]
         tail, inner = cuts[draws.below(len(cuts), "tail", name)] if cuts and mood >= 4 else (-1, range(0))
         is_scattered = mood > 1 and not inner
@@ -371,9 +374,10 @@ class File(Inode):
             self.size = size
 
     def _lose_truncation(self, write: Write, stale: set[int], *, clears_page: bool) -> float:
-        """Keeps at most a part of a truncation. Returns the sector from which no later write can survive.
+        """Applies at most a part of a truncation. Returns the first sector at which no later write can survive.
 
-        A truncation clears the rest of its page, and frees the later blocks. The two reach the disk separately.
+        A truncation zeroes the rest of its last page, and frees the later blocks. These two effects reach the disk
+        separately.
         """
         end = _round_up(write.offset)
         rest = range(write.offset // SECTOR_BYTES, end // SECTOR_BYTES)
@@ -464,7 +468,7 @@ def punch_hole(fd: int, offset: int, size: int) -> None:
 
 
 def _list_sizes(writes: list[Write], final_size: int, allocation_ends: set[int]) -> set[int]:
-    """Returns the sizes that a disk may show until the first truncation: the ends of writes, pages and allocations."""
+    """Returns the sizes that a file may have on disk before its first truncation: the ends of writes, pages and allocations."""
     start = writes[0].size if writes else final_size
     growth = [*takewhile(lambda write: write.new is not None, writes)]
     ends = {start, *(each.end for each in growth)}

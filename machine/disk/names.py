@@ -1,4 +1,4 @@
-"""Changes of names, and which of them become durable together. Extended attributes are treated like names."""
+"""Changes of names (directory entries), and which of them become durable together. Extended attributes count as names."""
 
 import os
 from collections.abc import Collection, Sequence
@@ -10,7 +10,7 @@ from sunder.machine.disk.journal import Draws, File, Inode
 from sunder.machine.disk.transactions import Transaction
 
 USER = "user."
-"""The only namespace of extended attributes that programs get. The others would show the host."""
+"""The only namespace of extended attributes that programs may use. The others would expose details of the host."""
 
 
 class Folder(Inode):
@@ -38,18 +38,18 @@ class Change:
     old_attributes: dict[str, bytes] | None
     transaction: Transaction
     protected_writes: int = 0
-    """If a file replaces another one, ext4 keeps this many of its writes together with the change."""
+    """If the change replaces one file with another, the number of the new file's writes that ext4 saves along with it."""
     is_synced: bool = False
     """Whether a sync has covered the change. It is durable once ext4 would have committed it too."""
 
     def __post_init__(self) -> None:
         self.folders = {folder for folder, _, _ in self.names}
         self.subjects = {self.inode, *self.old_inodes, *((folder, name) for folder, name, _ in self.names)}
-        """Changes with a common subject become durable in their order."""
+        """The inodes and names that the change touches. Changes that share one of them become durable in order."""
         self.changed_inodes = {self.inode, *(new for _, _, new in self.names if new)}
-        """What was created, moved or removed, but not what was only replaced."""
+        """The inodes that were created, moved or removed. An inode that a rename has only replaced is not included."""
         self.unlinked = {*self.old_inodes} - {new for _, _, new in self.names}
-        """What has lost a name without getting another one."""
+        """The inodes that have lost a name without getting another one."""
 
     def describe(self) -> str:
         gone, new = (
@@ -67,7 +67,7 @@ class Change:
 
     @property
     def detaches_folder(self) -> bool:
-        """Whether a folder was removed, replaced, or moved to another one."""
+        """Whether a folder was removed, replaced, or moved into another folder."""
         staying = [new for _, _, new in self.names] if len(self.folders) == 1 else []
         return any(isinstance(old, Folder) and old not in staying for old in self.old_inodes)
 
@@ -89,7 +89,7 @@ def select_synced(changes: Sequence[Change], inode: Inode, rules: Rules) -> Coll
 
 
 def add_required(changes: Sequence[Change], chosen: Collection[Change], rules: Rules) -> set[Change]:
-    """Returns the chosen changes, and the earlier ones without which the tree would be damaged."""
+    """Returns the chosen changes, and the earlier changes on which they depend for a consistent tree."""
     new_folders = {each.inode for each in changes if each.creates_folder}
     found, subjects = set[Change](), set[object]()
     for at, change in reversed([*enumerate(changes)]):
@@ -104,9 +104,9 @@ def add_required(changes: Sequence[Change], chosen: Collection[Change], rules: R
 
 
 def draw_logged(changes: Sequence[Change], draws: Draws) -> set[Change]:
-    """Chooses the changes that syncs have saved along with their own, in the log of btrfs.
+    """Randomly chooses the further changes that the log of btrfs has saved during syncs.
 
-    The log has all changes of the files that are in it, and of some folders.
+    The log has all changes of the files that are already in it, and all changes in a random subset of the folders.
     """
     folders = dict.fromkeys(folder for each in changes for folder, _, _ in each.names)
     logged = {folder for number, folder in enumerate(folders) if draws.below(2, "folder", number)}
@@ -116,7 +116,7 @@ def draw_logged(changes: Sequence[Change], draws: Draws) -> set[Change]:
 def list_left_behind(changes: Sequence[Change], synced: Inode | None) -> list[Change]:
     """Returns the removals of old names that the log of btrfs omits when it saves these changes.
 
-    If a file has moved, and only its new folder is synced, it keeps both names.
+    If a file has moved, and only its new folder is synced, the file has both names after a power loss.
     """
     last = {(folder, name): (each, new) for each in changes for folder, name, new in each.names}
     return [

@@ -1,4 +1,4 @@
-"""What sunder can ask the disk of a node, in every world."""
+"""The requests that sunder can send to the disk of a node, and their answers. They are the same in every world."""
 
 from dataclasses import dataclass, field
 from typing import Literal
@@ -11,7 +11,7 @@ Action = Literal[
     "set-file-system",  # chooses what a power loss may destroy
     "sync",  # makes everything durable
     "cut-power",  # makes all syncs wait until the next `release` or `lose-unsynced`
-    "release",  # makes the waiting syncs fail
+    "release",  # ends a power cut, and answers the waiting syncs
     "lose-unsynced",  # drops the unsynced writes
     "snapshot",  # copies all files
     "put-back",  # replaces all files with the copy
@@ -34,15 +34,15 @@ class DiskRequest:
     file_system: FileSystemName = DEFAULT_FILE_SYSTEM
     """The model that `set-file-system` chooses."""
     written_back: bool = False
-    """`lose-unsynced` drops only a random subset, as if the kernel had written a part of its page cache."""
+    """If true, `lose-unsynced` drops only a random subset, as if the kernel had already written a part of its page cache."""
     wiped: bool = False
-    """`put-back` deletes all files instead."""
+    """If true, `put-back` deletes all files, instead of restoring the copy."""
     files: str = ""
     how: str = ""
     """`damage` damages the files that match the pattern `files` in this way. See `Tree.damage`."""
     flips: int = 0
     unreadable: bool = False
-    """`rot` flips so many bits, or makes their sectors unreadable."""
+    """`rot` flips `flips` bits. With `unreadable`, it makes their sectors unreadable instead."""
     factor: int = 1
     """After `slow-fsync`, each fsync takes this many times as long."""
 
@@ -53,7 +53,7 @@ class DiskAnswer:
 
     unsynced: int = 0
     at_risk: int = 0
-    """`probe` counts the unsynced writes, and those of them in files whose names are durable."""
+    """`probe` counts the unsynced writes. `at_risk` counts only those in files whose names are durable."""
     failed: int = 0
     late: int = 0
     refused: int = 0
@@ -68,8 +68,11 @@ class DiskAnswer:
     """`lose-unsynced` lists the kinds of its losses that ext4 would have prevented."""
     early_syncs: int | None = None
     undone_syncs: int = 0
-    """On a sabotaged disk, `lose-unsynced` counts the syncs that have returned early so far. If it has lost something, it
-    also counts the files and folders whose last sync was not true yet."""
+    """On a sabotaged disk (sabotage.py), `lose-unsynced` counts the syncs that have returned early so far.
+
+    If the power loss has destroyed something, `undone_syncs` counts the files and folders whose last sync had returned,
+    but had not taken effect yet.
+    """
     copied: bool = False
     """Whether the copy of `snapshot` is complete."""
     damaged: list[str] = field(default_factory=list[str])

@@ -1,20 +1,20 @@
-"""The ways in which lockstep can break the syncs of any program on purpose. Each plants a real bug, without a build."""
+"""The ways in which lockstep can deliberately break the syncs of any program. Each plants a real bug without a rebuild."""
 
 from typing import NamedTuple
 
 SABOTAGE = "sabotage"
-"""The key of the setting, which the header of a history has too."""
+"""The key of this setting, also in the header of a history."""
 
 EARLY_SYNCS, UNDONE_SYNCS = "early_syncs", "undone_syncs"
-"""The entries in the evidence of a power loss that have these fields of `DiskAnswer`, for each node."""
+"""The keys under which the evidence of a power loss stores the `DiskAnswer` fields of the same names, for each node."""
 
 
 class Sabotage(NamedTuple):
     subject: str
     detail: str
-    """Both together name it in a sentence."""
+    """`subject` and `detail` together describe the sabotage in a sentence."""
     early_ns: int | None
-    """How long before it is true a sync of a file returns. With None, the syncs of folders never become true instead."""
+    """The delay between the return of a file sync and its effect. With None, file syncs work, but folder syncs have no effect."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.detail}"
@@ -26,11 +26,11 @@ SABOTAGES = {
     "sync-0.5ms-early": Sabotage("syncs that return", "0.5 ms early", 500_000),
     "no-folder-sync": Sabotage("syncs of folders", "that do nothing", None),
 }
-"""By name, the grossest first."""
+"""The sabotages by name, the most severe first."""
 
 
 def explain_sabotage(name: object) -> str:
-    """Returns what the reader of a run with this setting must know, or ""."""
+    """Returns a warning for the reader of a sabotaged run, or "" if `name` is empty."""
     if not name:
         return ""
     how = SABOTAGES.get(str(name), "a fault that this release does not know")

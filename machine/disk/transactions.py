@@ -1,7 +1,7 @@
-"""The transactions of ext4, which decide which names the sync of a file keeps.
+"""Models the journal transactions of ext4. They decide which name changes become durable when a file is synced.
 
 All changes of names, sizes and blocks join the running transaction. A sync of a file waits only for the transaction
-that last changed the file. A write into existing blocks joins none.
+that last changed the file. A write into existing blocks joins no transaction.
 """
 
 from dataclasses import dataclass, field
@@ -10,12 +10,12 @@ from dataclasses import dataclass, field
 @dataclass
 class Transaction:
     last_change: int = 0
-    """A commit keeps the name changes up to this number."""
+    """The number of the last name change that becomes durable when this transaction commits."""
 
 
 @dataclass
 class Transactions:
-    """A tree shares this with its files."""
+    """Holds the running transaction. A `Tree` shares this object with its files."""
 
     running: Transaction = field(default_factory=Transaction)
 

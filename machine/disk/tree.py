@@ -43,7 +43,7 @@ HELD_BYTES_MAX = 64 << 20
 """A deleted file takes space until its deletion is durable. This limit keeps such files from filling the disk."""
 
 LOG_ODDS = 8
-"""One of this many power losses replays a log. It saves names, so more would hide missing syncs."""
+"""One in this many power losses replays a btrfs log. That keeps extra names, so doing it more often would hide missing syncs."""
 
 ROOT = 1
 
@@ -67,7 +67,7 @@ class Tree:
         """The number of name changes at each of the last calls of `expire_names`."""
         self._transactions = Transactions()
         self._in_flight = WeakKeyDictionary[File, int]()
-        """Files whose rename has overtaken their content, each with the number of writes that ext4 is saving."""
+        """Files whose rename is durable while their content is still being written, each with the number of writes that ext4 saves."""
         self._last_id = ROOT
         self._load()
 
@@ -119,7 +119,7 @@ class Tree:
 
     @contextmanager
     def changing_attributes(self, inode: Inode) -> Generator[None]:
-        """Surrounds a change of the real file's extended attributes."""
+        """A context manager that records a change of the real file's extended attributes, which its block makes."""
         old = read_attributes(inode)
         yield
         if read_attributes(inode) != old:
@@ -134,7 +134,7 @@ class Tree:
                 inode.expire()
 
     def expire_names(self) -> None:
-        """Makes old name changes durable, as file systems regularly do. Each call ends one of `commit_intervals`."""
+        """Makes old name changes durable, as file systems regularly do. Each call counts as one of `Rules.commit_intervals`."""
         self._aged = [*self._aged, self.changes][-1 - self.rules.commit_intervals :]
         self._settle(self._list_pending(self._aged[0]))
         self._commit(self.changes)
@@ -194,7 +194,8 @@ class Tree:
     def _count_committed(self, inode: Inode, pages: range | None, *, is_data_only: bool) -> int:
         """Returns the number of name changes that ext4 is sure to keep after this sync.
 
-        Even `fsync` may commit nothing for a write in place: the file's time changes only once in each clock tick.
+        Even `fsync` may commit nothing after an overwrite in place, because the file's mtime changes only once per
+        clock tick.
         """
         if not isinstance(inode, File):
             return self.changes
@@ -204,7 +205,11 @@ class Tree:
         return max(each.last_change for each in awaited)
 
     def _commit(self, upto: int, synced: Inode | None = None) -> None:
-        """Notes that ext4 now keeps the first `upto` changes. Makes the synced ones durable, or all if that frees much space."""
+        """Notes that ext4 would now keep the first `upto` name changes, and makes those durable that a sync has covered.
+
+        If the files that they delete are larger than HELD_BYTES_MAX in total, makes all of them durable, to free that
+        space.
+        """
         self._kept_by_ext4 = max(self._kept_by_ext4, upto)
         older = self._list_pending(self._kept_by_ext4)
         files = {old for change in older for old in change.unlinked if isinstance(old, File)}
@@ -312,7 +317,7 @@ class Tree:
         )
 
     def _replay_log(self, draws: Draws) -> None:
-        """May keep some more of the changes before the last sync, without the earlier changes in other folders."""
+        """Models the log replay of btrfs: may keep some changes from before the last sync, even if earlier ones are lost."""
         earlier = self._list_pending(self._before_last_sync)
         if earlier and draws.below(LOG_ODDS, "log") == 1:
             kept = add_required(earlier, draw_logged(earlier, draws), self.rules)
@@ -399,7 +404,7 @@ class Tree:
         os.pwrite(file.fd, bytes(byte ^ bits for byte in os.pread(file.fd, size, start)), start)
 
     def _prepare_damage(self, file: File, offset: int, size: int) -> None:
-        """Is called before a fault changes these bytes in place, so that a subclass can save them."""
+        """A hook that runs before a fault changes these bytes in place. A subclass can save them here."""
 
     def _files(self, *, live: bool) -> Iterator[tuple[str, File]]:
         folders = [("", self.root)]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 BREAKPOINT = 0xCC
 SINGLE_WRITES_MAX = 200
-"""More bytes than this are changed with one large write."""
+"""If more bytes than this must change, `Code` writes them with one large write instead of one write each."""
 
 GO_TABLES = {b"\xfa\xff\xff\xff\0\0": 16, b"\xf0\xff\xff\xff\0\0": 18, b"\xf1\xff\xff\xff\0\0": 20}
 """The first bytes of Go's function table, and the release 1.x that introduced each format."""
@@ -20,12 +20,12 @@ _OF_LANGUAGE = re.compile(r"_|<|(std|core|alloc|__gnu_cxx)::")
 """Matches the functions of the compiler and the standard library in C, C++ and Rust."""
 
 _WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
-"""Matches the programs around a database, which have no failpoints."""
+"""Matches the shells and helpers that run around a database. They have no failpoints."""
 _INTERPRETER = re.compile(r"(python|ruby|perl|node|java|beam)[\d.]*(smp)?")
-"""Matches the programs whose functions are not those of the database."""
+"""Matches interpreters and virtual machines. Their functions are not those of the database."""
 
 _GENERATED = re.compile(r"([.-](func|range|deferwrap|gowrap|)\d+|-fm|\.cold)$|·dwrap·")
-"""Matches closures, wrappers and parts of functions. The compiler has named them, and may never use them."""
+"""Matches closures, wrappers and parts of functions. The compiler generates these names, and the code may never run."""
 
 _GO_BUILD = bytes.fromhex("3077af0c9274080241e1c107e6d618e6") + b"path\t"
 """In a Go program, these bytes come before the import path of `main`."""
@@ -34,16 +34,16 @@ _GO_BUILD = bytes.fromhex("3077af0c9274080241e1c107e6d618e6") + b"path\t"
 class Function(NamedTuple):
     name: str
     publisher: str
-    """Who has published a function in Go, such as `github.com/nats-io`. Empty for `main` and for other languages."""
+    """The origin of a Go function, from its import path, such as `github.com/nats-io`. Empty for `main` and for other languages."""
     first_byte: int
 
 
 NameGo = Callable[[str], tuple[str, str]]
-"""Takes the symbol of a function in Go. Returns its name, which is empty if it is left out, and its publisher."""
+"""Takes the symbol of a Go function. Returns its name and its publisher. An empty name means that the function is skipped."""
 
 
 def read_functions(path: str, name_go: NameGo | None = None) -> dict[int, Function]:
-    """Returns the functions of an x86-64 program by their offsets in its file. By default, none is of the standard library."""
+    """Returns the functions of an x86-64 program by their offsets in its file. By default, omits the standard library."""
     with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
         try:
             return (
@@ -77,7 +77,7 @@ def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
     symbols = sections.get(".symtab") or sections.get(".dynsym")
     named = [(at, *name_go(symbol)) for at, symbol in _list_go_functions(image, go[4], start)] if go else []
     # Some tables do not say where the code begins. A wrong guess would put breakpoints into the middle of instructions.
-    # Go fills the gap before a function with breakpoints, which shows whether the addresses are right.
+    # Go pads the space before a function with breakpoint instructions, so use these to check the addresses.
     if sum(image[address - start + offset - 1] == BREAKPOINT for address, _, _ in named) < len(named) / 2:
         named = []
     if not named and symbols:
@@ -167,7 +167,7 @@ class Code:
         """`functions` are those of the process's program. Raises OSError if the process has exited."""
         self._by_offset = functions
         self._mappings: list[tuple[range, int]] = []
-        """The addresses of each part of the program's code, and their distance from its offsets."""
+        """The address range of each mapping of the program's code, and the value to add to a file offset to get its address."""
         self._memory = os.open(f"/proc/{pid}/mem", os.O_RDWR)
         program = os.readlink(f"/proc/{pid}/exe")
         with open(f"/proc/{pid}/maps") as maps:
@@ -234,7 +234,7 @@ def read_program(pid: int) -> dict[int, Function]:
     """Like `read_functions`, for the program of a process. A shell or an interpreter has none."""
     path = f"/proc/{pid}/exe"
     name, file = os.path.basename(os.readlink(path)), os.stat(path)
-    key = file.st_ino, file.st_size, file.st_mtime_ns  # in lockstep, each node sees it on another device
+    key = file.st_ino, file.st_size, file.st_mtime_ns  # no device: in lockstep, it differs on each node
     if key not in _programs:
         _programs[key] = (
             {} if _WRAPPER.fullmatch(name) or _INTERPRETER.fullmatch(name) else read_functions(path)
@@ -243,7 +243,7 @@ def read_program(pid: int) -> dict[int, Function]:
 
 
 def find_own_publishers(path: str) -> tuple[str, ...]:
-    """Returns the publishers of a Go program's own functions. Returns none if they are unknown."""
+    """Returns the publishers of a Go program's own functions, as opposed to its libraries. Returns () if they are unknown."""
     with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
         found = image.find(_GO_BUILD)
         main = _read_text(image, found + len(_GO_BUILD)).partition("\n")[0] if found >= 0 else ""

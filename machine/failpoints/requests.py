@@ -1,13 +1,13 @@
-"""What sunder can ask the failpoints of a node, in every world."""
+"""The requests that sunder can send to the failpoint tracer of a node, and their answers. They are the same in every world."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
 Action = Literal[
-    "attach",  # begins to follow the node's processes
-    "learn",  # notes all failpoints that they pass
-    "arm",  # holds the first thread that reaches one of some failpoints
+    "attach",  # starts to trace the node's processes
+    "learn",  # records all failpoints that they pass
+    "arm",  # holds the first thread that reaches one of the given failpoints
     "poll",  # changes nothing
     "leave",  # removes all breakpoints, and lets all threads go on
 ]
@@ -20,7 +20,7 @@ class FailpointRequest:
     do: Action
     roots: Sequence[int] = ()
     directory: str = ""
-    """`attach` follows the processes `roots` and their descendants, whose data is in this directory."""
+    """`attach` traces the processes `roots` and their descendants. `directory` is their data directory."""
     peers: Sequence[str] = ()
     """The nodes of the database, as opposed to the machines of clients."""
     failpoints: list[str] = field(default_factory=list[str])
@@ -29,10 +29,12 @@ class FailpointRequest:
     freeze: bool = False
     """Whether all processes pause after the hold, so that sunder can kill them in this state."""
     fails_after: int | None = None
-    """In place of a hold, the file operation at the failpoint fails, once so many have passed it. Lockstep only."""
+    """Makes the file operation at the failpoint fail instead of holding it, after skipping this many matches. Lockstep only."""
     changes_before: int | None = None
-    """Only changes of the data directory by the program's first process count, and so many pass first. The disk is synced
-    before the first one. Lockstep only."""
+    """Restricts the failpoints to changes of the data directory by the program's first process, and skips this many of them.
+
+    The disk is synced before the first change. Lockstep only.
+    """
 
 
 @dataclass
@@ -42,7 +44,7 @@ class FailpointAnswer:
     seen: dict[str, str] = field(default_factory=dict[str, str])
     """The failpoints that were passed since the last answer, each with its `Function.publisher`."""
     traced: bool = False
-    """Whether any thread is still followed."""
+    """Whether any thread is still being traced."""
     reached: str = ""
     ago_ns: int = 0
     """The armed failpoint that a thread has reached, and the time since then."""
