@@ -435,7 +435,7 @@ def _signs(history: History, episode: Episode) -> Iterator[_Sign]:
         )
     elif about.get("delay_ms", 0) * 1e6 > 2 * SLOW_NS or about.get("loss_percent") == 100:
         yield from (
-            _Sign(partial(is_sound, link), f"{'>'.join(link)} was sound again", end) for link in links
+            _Sign(partial(is_sound, link), f"{'>'.join(link)} was healthy again", end) for link in links
         )
     elif fault.f == "skew" and (fault.index, node) not in history.once(_find_moving_clocks):
         yield _Sign(partial(_is_on_time, node), f"the clock of {node} was right again", end)

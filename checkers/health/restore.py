@@ -106,7 +106,7 @@ def _failure(history: History, attempts: list[Operation]) -> Iterator[Anomaly]:
     ):
         message = (
             f"Backup cannot be restored: `restore` failed {how_often(len(attempts))}, even after all other faults had "
-            f"ended, at last {_error(calm[-1])}"
+            f"ended; the last error was: {_error(calm[-1])}"
         )
         steps = [(calm[0], "the restore failed, although no fault was active"), (calm[-1], "it failed again")]
         yield anomaly("restore-failed", None, message, steps)

@@ -48,5 +48,5 @@ def _explain(name: str, kinds: str) -> list[str]:
         OLDER_NAMES: "names were lost because their folder was not synced, as they can be on btrfs",
     }
     if found := [text for kind, text in texts.items() if kind in kinds]:
-        return [*found, "--set file_system=ext4 is kinder"]
-    return ["even the kindest choice, --set file_system=ext4, can lose what these power losses lost"]
+        return [*found, "--set file_system=ext4 loses less"]
+    return ["even the mildest choice, --set file_system=ext4, can lose what these power losses lost"]

@@ -79,9 +79,9 @@ WRONG = saw(5, clocks={"n1": {"offset_ns": S}})
 PAUSE = step(1, "pause", "n1")
 
 EARLY_ENDS = {
-    "a long delay": ("network", "n1>n2 was sound again", impair(delay_ms=41), SLOW),
+    "a long delay": ("network", "n1>n2 was healthy again", impair(delay_ms=41), SLOW),
     "a delay that probes can miss": ("network", "", impair(delay_ms=40), SLOW),
-    "a loss of all packets": ("network", "n1>n2 was sound again", impair(loss_percent=100), LOST),
+    "a loss of all packets": ("network", "n1>n2 was healthy again", impair(loss_percent=100), LOST),
     "a loss that probes can miss": ("network", "", impair(loss_percent=99), LOST),
     "a skew": ("clock", "the clock of n1 was right again", skew(3), WRONG),
     "a skew after a skew": ("clock", "the clock of n1 was right again", skew(2), skew(3), WRONG),

@@ -155,7 +155,7 @@ def canary(*states: str, was_changed: bool = True) -> list[Op]:
 
 
 HEAL, FAILED, PROVED = phase(0, "heal"), failing(restore()), backup() + restore() + canary("saved", "saved")
-UNRESTORABLE = "Backup cannot be restored: `restore` failed {}, even after all other faults had ended, at last no such file"
+UNRESTORABLE = "Backup cannot be restored: `restore` failed {}, even after all other faults had ended; the last error was: no such file"
 UNRESTORED = "the restore did not succeed: no such file"
 
 FAILURES = {

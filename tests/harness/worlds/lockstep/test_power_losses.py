@@ -93,7 +93,7 @@ def test_a_finding_names_its_file_system(tmp_path: Path) -> None:
     write_store(tmp_path, at_start=RENAMED_FILE)
     for command in (f"{RUN} --set synced_start=false", "check runs/latest"):
         assert "as it can on XFS and btrfs; " in (printed := sunder(command, tmp_path, 1))
-        assert "--set file_system=ext4 is kinder" in printed
+        assert "--set file_system=ext4 loses less" in printed
     assert "as it can on XFS" in (tmp_path / "runs/latest/report.html").read_text()
 
 
