@@ -192,8 +192,9 @@ class Session:
         return listener
 
     def _listen_for_dlv(self, program: Program, folder: Path) -> socket.socket:
-        (server := folder / "lldb-server").symlink_to(self._keep_open(_make_script(LLDB_SERVER)))
-        words = [find_tool("dlv"), "exec", shutil.copy(program.file, folder / "program"), "--backend=lldb"]
+        (server := folder / "lldb-server").symlink_to(self._keep_open(_make_executable(LLDB_SERVER.encode())))
+        copy = self._keep_open(_make_executable(Path(program.file).read_bytes()))
+        words = [find_tool("dlv"), "exec", copy, "--backend=lldb"]
         if self.port:
             _listen(self.port).close()
             words += ["--headless", f"--listen=127.0.0.1:{self.port}"]
@@ -229,14 +230,13 @@ class Session:
                 )
 
 
-def _make_script(text: str) -> int:
+def _make_executable(content: bytes) -> int:
     """Returns an executable file in memory, because the temporary folder may be mounted with `noexec`."""
-    with open(
-        ctypes.CDLL(None).syscall(Call.memfd_create, b"script", 0), "w"
-    ) as file:  # some Pythons lack it
-        file.write(text)
+    fd = ctypes.CDLL(None).syscall(Call.memfd_create, b"sunder", 0)  # some Pythons lack `os.memfd_create`
+    with open(fd, "wb") as file:
+        file.write(content)
         # Linux runs no file that is open for writing.
-        return os.open(f"/proc/self/fd/{file.fileno()}", os.O_RDONLY)
+        return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY)
 
 
 def _listen(port: int) -> socket.socket:
