@@ -163,9 +163,8 @@ class Original(msgspec.Struct, frozen=True):
 def _list_targets(result: Result) -> Iterator[str]:
     """Yields the failpoints that faults have hit, and the maintenance operations that have worked."""
     for fault in filter(describe_failpoint, timeline_of(result.history).causes):
-        if (
-            name := seen_after(fault).get("failpoint")
-        ) != SEND_UNSYNCED:  # a correct fix may remove this failpoint
+        name = seen_after(fault).get("failpoint")
+        if name != SEND_UNSYNCED:  # a correct fix may remove this failpoint
             yield f"the failpoint `{name}`"
     for _, each in maintenance.list_attempts(result.history):
         if each.has_worked:
@@ -257,9 +256,8 @@ class Repeat(Task, frozen=True, kw_only=True):
     def run(self) -> dict[str, Any]:
         maker = _prepare(self.folder, self.failure, tuple(self.own.items()))
         attempt, result = maker.make(decode_id(self.number))
-        others = OtherFailures(
-            Path(self.folder), {*self.known, *(each.symptom for each in maker.original.failures)}
-        )
+        known = {*self.known, *(each.symptom for each in maker.original.failures)}
+        others = OtherFailures(Path(self.folder), known)
         folder = attempt.folder or others.keep(result, maker.runner.replay.settings)
         return encode_attempt(replace(attempt, folder=folder))
 

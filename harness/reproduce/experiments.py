@@ -46,7 +46,7 @@ Group = tuple[TimedFault, ...]
 """A fault, and its heals."""
 
 
-def find_needs(replay: Replay, key: AnomalyKey, message: str, budget_seconds: float) -> Needs | None:
+def find_needed_faults(replay: Replay, key: AnomalyKey, message: str, budget_seconds: float) -> Needs | None:
     """Returns what is known when the time is over, or after Ctrl-C. Returns None if the anomaly never showed again."""
     source, whole, budget = replay.source, replay.schedule, Budget(time.monotonic() + budget_seconds)
     with progress.line() as show:

@@ -310,7 +310,7 @@ def _experiment(
     screen.note(f"experimenting {world.where} for at most {seconds:.0f} s; Ctrl-C shows what is known so far")
     try:
         with _confining(saved, allowed, 2 * seconds):
-            found = experiments.find_needs(replay, key, anomaly.message, seconds)
+            found = experiments.find_needed_faults(replay, key, anomaly.message, seconds)
     except TimeIsUp:
         raise UsageError("one attempt takes longer than the budget: raise --budget") from None
     if found is None:

@@ -79,7 +79,7 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
     assert not json.loads(printed(["explain", "runs/latest", "--budget", "0", "--json"], 1).out)["needs"]
     with monkeypatch.context() as patch:  # permissions would not stop root
         patch.setattr(run_folder, "write_file", Mock(side_effect=OSError(errno.EROFS, "Read-only")))
-        patch.setattr(experiments, "find_needs", Mock(return_value=Needs(anomaly="", attempts=1)))
+        patch.setattr(experiments, "find_needed_faults", Mock(return_value=Needs(anomaly="", attempts=1)))
         assert printed(["explain", "runs/latest"], 1).err.count("cannot keep these results: Read-only") == 1
 
     told = printed(["explain", "runs/latest"], 1).out

@@ -12,6 +12,7 @@ from unittest.mock import Mock
 
 import pytest
 from commands import printed, python, refused, run_tests
+from msgspec.structs import replace
 from saved_runs import schedule_text
 
 import sunder
@@ -103,3 +104,18 @@ def test_a_run_that_kept_its_size_is_not_called_shrunk(
 
     monkeypatch.setattr(shrinking, "shrink", give_up)
     assert "NOT SHRUNK" in printed(["shrink", "runs/latest"], 2).out
+
+
+@pytest.mark.parametrize(
+    ("left", "said"),
+    [(0, "to none in 1 attempt; the failure shows without any"), (1, "to 1 in 1 attempt; it is needed")],
+)
+def test_the_answer_makes_sense_if_one_event_is_left_or_none(
+    red: sunder.Result, monkeypatch: pytest.MonkeyPatch, left: int, said: str
+) -> None:
+    def keep_few(source: Any, *_: Any) -> Any:
+        schedule = replace(source.schedule, ops=source.schedule.ops[:left], faults=())
+        return source.settings, shrinking.Shrunk(schedule=schedule, attempts=1, result=red, minimal=True)
+
+    monkeypatch.setattr(shrinking, "shrink", keep_few)
+    assert said in " ".join(printed(["shrink", "runs/latest"]).out.split())

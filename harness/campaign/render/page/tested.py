@@ -98,7 +98,8 @@ def _render_goals(kind: str, counts: Counter[str]) -> Iterator[Markup]:
     yield heading(coverage.KINDS[kind], "and how often each happened")
     yield _list_goals(reached)
     if never and kind == coverage.FAILPOINT:
-        said = f"No job has hit {len(never):,} of {count(len(counts), 'known failpoint')}. Later jobs prefer these."
+        verb, which = ("was", "it") if len(never) == 1 else ("were", "them")
+        said = f"{len(never):,} of {count(len(counts), 'known failpoint')} {verb} not hit. Later jobs prefer {which}."
         yield el("p", said, class_="hint")
     elif never:
         yield join(el("p", "Never happened in this campaign:", class_="hint"), _list_goals(never))
