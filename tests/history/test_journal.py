@@ -21,6 +21,7 @@ from sunder.history import journal
 from sunder.history.history import Malformed
 from sunder.history.journal import HEADER_BYTES_MAX, Journal, MemoryJournal, read_journal
 from sunder.history.op import Header, Op
+from sunder.history.plural import count
 
 law = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 """No deadline: slow machines must not fail tests."""
@@ -134,7 +135,7 @@ def test_an_incomplete_last_line_is_dropped_and_reported() -> None:
     for end in range(start + 1, len(whole) - 1):
         history = read_journal(whole[:end])
         assert len(history) == 2
-        assert history.torn == f"line 4 was cut off after {end - start} bytes and was ignored"
+        assert history.torn == f"line 4 was cut off after {count(end - start, 'byte')} and was ignored"
     assert (len(read_journal(whole[:start])), read_journal(whole[:start]).torn) == (2, "")
     # Only the line break is missing; the event is complete.
     assert (len(read_journal(whole[:-1])), read_journal(whole[:-1]).torn) == (3, "")

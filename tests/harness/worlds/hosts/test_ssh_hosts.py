@@ -105,7 +105,7 @@ def test_a_password_must_be_in_the_environment() -> None:
 def test_more_nodes_than_hosts_are_rejected() -> None:
     two = (Host(address="10.0.0.1"), Host(address="10.0.0.2"))
     assert list(inventory.assign(two, ("n1",), "f")) == ["n1"]
-    with pytest.raises(UsageError, match=r"3 nodes .* names 2: add hosts, or use --nodes 2"):
+    with pytest.raises(UsageError, match=r"needs 3 hosts, .* names 2: add hosts, or use --nodes 2"):
         inventory.assign(two, ("n1", "n2", "n3"), "f")
 
 
