@@ -577,7 +577,8 @@ def _prove_coverage(
         if method not in answered:
             errors = [answer.value for name, answer in made if name == method]
             why = (
-                f"it failed {how_often(len(errors))}; the last error was: {errors[-1]}. If the database lacks it, set it to None in the client"
+                f"it failed {how_often(len(errors))}; the last error was: {errors[-1]}. "
+                "If the database lacks it, set it to None in the client"
                 if errors
                 else "make the run longer"
             )
