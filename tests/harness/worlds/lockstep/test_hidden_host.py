@@ -92,6 +92,7 @@ def test_compiled_modules_change_no_run(tmp_path: Path) -> None:
     same_log, second = run(tmp_path, LATE_IMPORT, before, PYTHONPATH=path)
     assert (log, first["trace"], first["inputs"]) == (same_log, second["trace"], second["inputs"])
     assert "modules/late.py" in first["inputs"]
+    assert "sunder" in first["input_names"] and "modules/late.py" not in first["input_names"]
 
 
 @pytest.mark.slow
