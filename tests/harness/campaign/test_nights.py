@@ -137,7 +137,7 @@ class Nights(RuleBasedStateMachine):
 
 @pytest.mark.parametrize(
     ("series", "steps"),
-    [pytest.param(2, 4, log_lines=pytest.mark.slow), pytest.param(25, 12, log_lines=pytest.mark.nightly)],
+    [pytest.param(2, 4, marks=pytest.mark.slow), pytest.param(25, 12, marks=pytest.mark.nightly)],
 )
 def test_no_failure_disappears_and_all_outputs_agree(tmp_path: Path, series: int, steps: int) -> None:
     folders = (tmp_path / str(each) for each in count())

@@ -154,7 +154,7 @@ def test_the_self_test_keeps_to_its_share_and_begins_with_the_best_job(tmp_path:
 
 @pytest.mark.parametrize(
     "is_killed",
-    [pytest.param(False, log_lines=pytest.mark.slow), pytest.param(True, log_lines=pytest.mark.nightly)],
+    [pytest.param(False, marks=pytest.mark.slow), pytest.param(True, marks=pytest.mark.nightly)],
 )
 def test_a_campaign_catches_early_syncs_and_stays_green(tmp_path: Path, is_killed: bool) -> None:
     project = Project(tmp_path, "tiny_c", "", POWER_LOSS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
@@ -57,7 +58,7 @@ def test_a_settings_file_cannot_choose_it(key: str) -> None:
     file = {"world": "ssh" if key == "hosts" else "docker", key: EVIL[key]}
     with pytest.raises(
         UsageError,
-        match=f"evil.yaml cannot set .* because the file may come from .* add --{list_options()[key].name}",
+        match=f"evil.yaml cannot set .* because the file may come from .* add {re.escape(list_options()[key].usage)}",
     ):
         resolve({}, {}, file, file_name="evil.yaml")
     if key in ("hosts", "runs"):
