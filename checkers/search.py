@@ -12,12 +12,12 @@ result of another call depends on them. Four rules keep the number of configurat
 
 With many timeouts, there are still too many ways to choose the unanswered calls. So `search` tries approximations first:
 
-* A greedy search uses unanswered calls only if a result has no other explanation.
-* A strict search keeps only `width` ways to each state, and drops the others.
-* A lenient search merges the others, and so may use an unanswered call twice.
+* A strict search keeps only `width` ways to each state, and drops the others. At first, it also forgets all but the
+  `newest` unanswered calls, because most of them take effect soon or never.
+* A lenient search merges the other ways, and so may use an unanswered call twice.
 
-An order that a greedy or strict search finds is valid. If a lenient search finds none, there is none. The width grows
-until one of them decides.
+An order that a strict search finds is valid. If a lenient search finds none, there is none. The width grows until one of
+them decides.
 """
 
 from __future__ import annotations
@@ -150,10 +150,10 @@ Configuration = tuple[Any, int]
 class _Approximation:
     """Chooses among ways to the same state that differ only in their unanswered calls. A way is the bits of its calls."""
 
-    def __init__(self, kind: Literal["greedy", "strict", "lenient"], width: int) -> None:
-        self.kind, self._width = kind, width
+    def __init__(self, kind: Literal["strict", "lenient"], width: int, newest: int = NEVER) -> None:
+        self.kind, self._width, self.newest = kind, width, newest
         self.is_exact = True
-        """Whether no way has been dropped or merged so far."""
+        """Whether nothing has been dropped, merged or forgotten so far."""
 
     def add(self, kept: list[int], way: int) -> int | None:
         """Adds a way to those that are kept. Returns what was added, or None if the way was dropped."""
@@ -174,10 +174,11 @@ class _Approximation:
 
 
 def _list_approximations() -> Iterator[_Approximation]:
-    yield _Approximation("greedy", width=1)
+    yield _Approximation("strict", width=1, newest=4)
+    yield _Approximation("strict", width=1, newest=16)
     for power in count():
-        yield _Approximation("strict", width=4**power)
         yield _Approximation("lenient", width=4**power)
+        yield _Approximation("strict", width=4**power)
 
 
 class _Search:
@@ -189,13 +190,11 @@ class _Search:
         self._kinds: dict[Hashable, Kind] = {}
         self.configurations: set[Configuration] = {(of.initial, 0)}
         self._running: dict[int, _Running] = {}
-        """Maps each bit that is in use to its call."""
+        """Maps each bit that is in use to its call, the oldest first."""
         self._free: list[int] = []
         self._reads: list[_Running] = []
         self._writes: dict[int, list[_Running]] = {}
-        """The other running calls that will be answered, by kind. The calls of one kind are sorted by their end."""
-        self._timeouts: dict[int, list[_Running]] = {}
-        """The unanswered calls, by kind."""
+        """All running calls that are not in `_reads`, by kind. The calls of one kind are sorted by their end."""
         self._unanswered = 0
         """Bit mask of the unanswered calls."""
         self._seen: frozenset[Any] = frozenset()
@@ -210,12 +209,12 @@ class _Search:
                 begun[call.start] = self._begin(call)
                 continue
             without = {c for c in self.configurations if not c[1] & each.bit} if call.optional else None
-            if (after := self._end(each)) is None:
+            if (after := self._explain(each)) is None:
                 return Result(exhausted=True, visited=self._visited)
             self.configurations = after | without if without else after
             if not self.configurations:
                 return Result(call, visited=self._visited, states=self._seen)
-            self._remove(each, None if call.reads_only else self._writes)
+            self._remove(each, is_read=call.reads_only)
             self.configurations = self._of.end_call(self.configurations, call)
             if self._unanswered:
                 self._remove_used()
@@ -225,35 +224,25 @@ class _Search:
         kind = self._kinds.get(call.what)
         if kind is None:
             kind = self._kinds[call.what] = Kind(self._of, call.what)
+        if call.end == NEVER and self._unanswered.bit_count() >= self._approximation.newest:
+            self._approximation.is_exact = False
+            self._forget(next(each for each in self._running.values() if each.end == NEVER))
         bit = self._free.pop() if self._free else 1 << len(self._running)
         each = self._running[bit] = _Running(call.end, call.start, bit, kind)
         if call.end == NEVER:
             self._unanswered |= bit
-            self._timeouts.setdefault(id(kind), []).append(each)
-        elif call.reads_only:
+        if call.reads_only and call.end != NEVER:
             self._reads.append(each)
             self.configurations = {(s, done | bit if kind[s] else done) for s, done in self.configurations}
         else:
             insort(self._writes.setdefault(id(kind), []), each)
         return each
 
-    def _end(self, last: _Running) -> set[Configuration] | None:
-        """Returns the configurations in which a call has taken effect, or None if there are too many."""
-        if not self._timeouts:
-            return self._explain(last, self._writes)
-        if self._approximation.kind == "greedy" and (after := self._explain(last, self._writes)):
-            self._approximation.is_exact = False
-            return after
-        writes = {kind: [*alike, *self._timeouts.get(kind, ())] for kind, alike in self._writes.items()}
-        return self._explain(last, self._timeouts | writes)
-
-    def _remove(self, each: _Running, by_kind: dict[int, list[_Running]] | None) -> None:
-        if by_kind is None:
-            self._reads.remove(each)
-        elif len(alike := by_kind[id(each.kind)]) > 1:
-            alike.remove(each)
-        else:
-            del by_kind[id(each.kind)]
+    def _remove(self, each: _Running, *, is_read: bool = False) -> None:
+        alike = self._reads if is_read else self._writes[id(each.kind)]
+        alike.remove(each)
+        if not (alike or is_read):
+            del self._writes[id(each.kind)]
         del self._running[each.bit]
         self._free.append(each.bit)
 
@@ -262,15 +251,18 @@ class _Search:
         used = self._unanswered
         for _, done in self.configurations:
             used &= done
-        if used:
-            self._unanswered ^= used
-            self.configurations = {(state, done ^ used) for state, done in self.configurations}
         while used:
-            self._remove(self._running[used & -used], self._timeouts)
+            self._forget(self._running[used & -used])
             used &= used - 1
 
-    def _explain(self, last: _Running, writes: dict[int, list[_Running]]) -> set[Configuration] | None:  # noqa: PLR0912  a hot loop, in which calls would cost time
-        """Does what `_end` does, but only these writes may take effect before the call."""
+    def _forget(self, each: _Running) -> None:
+        """Removes an unanswered call. From now on, it cannot take effect."""
+        self._unanswered ^= each.bit
+        self.configurations = {(state, done & ~each.bit) for state, done in self.configurations}
+        self._remove(each)
+
+    def _explain(self, last: _Running) -> set[Configuration] | None:  # noqa: PLR0912  a hot loop, in which calls would cost time
+        """Returns the configurations in which a call has taken effect, or None if there are too many."""
         bit, answered = last.bit, ~self._unanswered
         after = set[Configuration]()
         # Each entry has the current state, the calls that have taken effect, and an earlier state. If the last call is
@@ -289,7 +281,7 @@ class _Search:
             self._visited += 1
             if self._visited > self._states_max:
                 return None
-            for alike in writes.values():
+            for alike in self._writes.values():
                 for each in alike:
                     if not done & each.bit:
                         break

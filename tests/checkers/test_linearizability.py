@@ -249,13 +249,13 @@ def test_a_small_history_is_judged_without_a_search_if_the_search_takes_too_long
     assert verdict.valid is (Valid.INVALID if stale else Valid.VALID)
 
 
-def swaps(operations: int, *, timeouts: float, seed: int) -> list[Op]:
-    """Returns reads, writes and compare-and-sets of five values, as Jepsen makes them. Two clients work at once."""
+def swaps(operations: int, *, timeouts: float, seed: int, values: int = 5) -> list[Op]:
+    """Returns reads, writes and compare-and-sets of a few values, as Jepsen makes them. Two clients work at once."""
     random, events, value = Random(seed), list[Op](), None
     for number in range(0, operations, 2):
         done: list[Op] = []
         for process in (number, number + 1):
-            f, old, new = random.choice(["get", "put", "cas"]), random.randrange(5), random.randrange(5)
+            f, old, new = random.choice(["get", "put", "cas"]), *random.choices(range(values), k=2)
             events.append(op := Op(process, "invoke", f, "x", {"put": new, "cas": [old, new]}.get(f)))
             is_answered = random.random() > timeouts
             works = (f != "cas" or old == value) and (is_answered or random.random() < 0.5)
@@ -266,8 +266,9 @@ def swaps(operations: int, *, timeouts: float, seed: int) -> list[Op]:
     return events
 
 
-def test_a_register_with_many_timeouts_is_valid() -> None:
-    history = History(Header(), swaps(3_000, timeouts=0.1, seed=1))
+@pytest.mark.parametrize("values", [5, 50])
+def test_a_register_with_many_timeouts_is_valid(values: int) -> None:
+    history = History(Header(), swaps(3_000, timeouts=0.3, seed=1, values=values))
     assert Linearizability().check(history).valid is Valid.VALID
 
 
