@@ -138,7 +138,7 @@ class RemoteWorker:
                 if future.done():  # do not poll `result`: a timeout during the transfer breaks later calls
                     answer, there, packed = future.result(timeout=STOP_SECONDS)
                     _unpack(packed, folder)
-                    correct_reports(folder, there)
+                    correct_reports(folder, Path(there))
                     return answer
                 time.sleep(POLL_SECONDS)
             future.cancel()

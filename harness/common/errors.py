@@ -54,11 +54,10 @@ def describe_error(problem: Exception) -> str:
 
 def advise_on_access(path: Path, otherwise: str) -> str:
     """Says how to get access to a file. If it lies in a folder of this user, but belongs to root, `sudo` has left it there."""
-    owners = {
-        each: each.lstat().st_uid
-        for each in (path.absolute(), *path.absolute().parents)
-        if os.path.lexists(each)
-    }
+    real = Path(
+        os.path.realpath(path)
+    )  # through `..` or a link, root's own folders would seem to lie in the user's
+    owners = {each: each.lstat().st_uid for each in (real, *real.parents) if os.path.lexists(each)}
     for each, owner in owners.items():
         if owner == 0 != os.geteuid() == owners.get(each.parent) and not os.path.ismount(each):
             return f"it belongs to root, so run `sudo chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(str(each))}`"

@@ -111,7 +111,7 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
 def check_keys(keys: Iterable[str], unusable: Collection[str], source: str = "") -> None:
     """Raises UsageError for an unknown key, as `read` does. The message suggests none that the caller would then refuse."""
     for key in keys:
-        if key.replace("-", "_") not in (known := list_options()):
+        if FORMER_KEYS.get(key, key).replace("-", "_") not in (known := list_options()):
             usable = [each for each in known if each not in unusable]
             raise refuse_unknown(f"key in {source}" if source else "key", key, usable)
 

@@ -14,7 +14,10 @@ def find_ineffective_faults(result: Result) -> dict[int, str]:
     """Returns the names of the faults without a measurable effect. Faults are numbered from 1 in order of time."""
     own = (o for o in result.history.harness_operations if o.process == NEMESIS)
     made = [o for o in own if o.f in FAMILY_OF and o.parent is None]
-    idle = faults_without_effect(result.history)
+    idle = {
+        *faults_without_effect(result.history),
+        *(o.index for o in result.history.first_crashes if o.type != "ok"),
+    }
     return {
         number: o.f
         for number, o in enumerate(made, 1)

@@ -392,3 +392,5 @@ def test_a_file_may_have_the_former_name_of_a_setting() -> None:
     Path("settings.yaml").write_text("weather: true")
     printed(["run", "--seed", "1", "--config", "settings.yaml"])
     assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is True
+    Path("campaign.yaml").write_text("{workloads: [cart], defaults: {weather: false}}")
+    printed(["campaign", "campaign.yaml", "--dry-run"])

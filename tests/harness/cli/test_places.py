@@ -85,6 +85,8 @@ def test_what_sudo_has_left_behind_is_named_with_the_cure(tmp_path: Path) -> Non
     user = "setpriv --reuid 4242 --regid 4242 --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search"
     code, said = shell(f"mkdir -p runs/cart; chown 4242 .; {user} {SUNDER} run", tmp_path, "env")
     assert code == exits.USAGE and f"run `sudo chown -R 4242:4242 {tmp_path}/runs`" in said
+    code, said = shell(f"{user} {SUNDER} run --runs ../elsewhere", tmp_path, "env")
+    assert code == exits.USAGE and "chown" not in said, "the folder above is really root's"
 
 
 def test_without_a_home_the_cache_is_a_private_temporary_folder(

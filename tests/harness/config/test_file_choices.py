@@ -56,9 +56,10 @@ def test_every_new_setting_is_harmless_or_needs_the_user() -> None:
 @pytest.mark.parametrize("key", EVIL)
 def test_a_settings_file_cannot_choose_it(key: str) -> None:
     file = {"world": "ssh" if key == "hosts" else "docker", key: EVIL[key]}
+    flag = list_options()[key].usage.removesuffix("NAME=VALUE")
     with pytest.raises(
         UsageError,
-        match=f"evil.yaml cannot set .* because the file may come from .* add {re.escape(list_options()[key].usage)}",
+        match=f"evil.yaml cannot set .* because the file may come from .* add {re.escape(flag)}",
     ):
         resolve({}, {}, file, file_name="evil.yaml")
     if key in ("hosts", "runs"):

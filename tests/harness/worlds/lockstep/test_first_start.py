@@ -14,7 +14,9 @@ from sunder.harness.campaign import workarounds
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import draw_settings
+from sunder.harness.judging.histories import check_file
 from sunder.harness.judging.run_files import find_history
+from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.history.journal import read_journal
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 1 --concurrency 2 --keys 2 --seed 1 --time 0.3s --recovery-time 1s"
@@ -131,6 +133,8 @@ def test_a_run_says_if_a_wrapper_hides_the_first_start(tmp_path: Path) -> None:
     store.write_text(store.read_text().replace("; python3", "; timeout 1d python3"))
     done = python("-m", "sunder", *words.split(), at=tmp_path, COLUMNS="500")
     assert "a crash in the first start, because the start of n1 ended before its first process" in done.stdout
+    missed = find_ineffective_faults(check_file(tmp_path / "runs/latest"))
+    assert "first-start" in missed[1], "an emitted test must not pass without the crash"
 
 
 @pytest.mark.nightly
