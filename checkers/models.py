@@ -175,11 +175,13 @@ def explain_model(of: Modelled, found: Result, calls: Sequence[Call]) -> Anomaly
     shown = [repr(of.values[result]) for result in list(correct)[:RESULTS_SHOWN_MAX]]
     more = ["another correct result"] if len(correct) > RESULTS_SHOWN_MAX else []
     argument_text = "" if last.invoke.value is None else f" {last.invoke.value!r}"
+    possible = " or ".join([*shown, *more])
+    why = f"but only {possible} was possible" if possible else "which no order of the operations explains"
     message = (
         f"Not linearizable: {f}{argument_text}{'' if of.key is None else f' on {of.key}'} (event {last.index}) returned "
-        f"{last.value!r}, but only {' or '.join([*shown, *more])} was possible"
+        f"{last.value!r}, {why}"
     )
-    steps: list[Step] = [(last, f"returned {last.value!r} instead of {' or '.join([*shown, *more])}")]
+    steps: list[Step] = [(last, f"returned {last.value!r}{possible and f' instead of {possible}'}")]
     steps += [(c.op, _effect(of, c)) for c in reversed(calls) if c.op is not last]
     return anomaly("impossible-result", of.key, message, steps)
 

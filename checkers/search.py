@@ -37,6 +37,9 @@ from sunder.history.history import NEVER, Operation
 STATES_MAX = 1_000_000
 """The maximum number of configurations to visit for one object. Beyond this limit, the search gives up."""
 
+EXACT_STATES_MAX = 2_000
+"""The limit for the exact search that follows an approximate proof, and only improves its explanation."""
+
 LONG_CALLS = 10_000
 """For an object with more calls than this, the limit grows in proportion."""
 
@@ -99,7 +102,7 @@ class Result(NamedTuple):
     """Whether the search gave up because it had visited too many configurations."""
     visited: int = 0
     states: frozenset[Any] = frozenset()
-    """Includes all states in which the impossible call may have been made."""
+    """The states in which the impossible call was tried. Empty if the search has not found exactly these."""
 
 
 def search(of: Object, states_max: int | None = None) -> Result:
@@ -110,16 +113,28 @@ def search(of: Object, states_max: int | None = None) -> Result:
     while True:
         approximation = next(approximations)
         found = _Search(of, approximation, limit, visited).run()
-        is_proof = (found.impossible is not None) == (approximation.kind == "lenient")
-        if found.exhausted or approximation.is_exact or is_proof:
+        if (
+            found.exhausted
+            or approximation.is_exact
+            or (approximation.kind == "strict" and not found.impossible)
+        ):
             return found
+        if approximation.kind == "lenient" and found.impossible:
+            # The proof holds, but an earlier call may be impossible too, and there may be fewer states.
+            exact = _prepare_exact(of, EXACT_STATES_MAX).run()
+            best = found._replace(states=frozenset()) if exact.exhausted else exact
+            return best._replace(visited=found.visited + exact.visited)
         visited = found.visited
 
 
 def find_last_states(of: Object, states_max: int) -> set[Any]:
     """Returns the states that are possible after all calls. Returns none if this takes more than `states_max` visits."""
-    exact = _Search(of, _Approximation("strict", width=states_max), states_max, visited=0)
+    exact = _prepare_exact(of, states_max)
     return set() if exact.run().exhausted else {state for state, _ in exact.configurations}
+
+
+def _prepare_exact(of: Object, states_max: int) -> _Search:
+    return _Search(of, _Approximation("strict", width=NEVER), states_max, visited=0)
 
 
 class Kind(dict[Any, Sequence[Any]]):
@@ -148,7 +163,10 @@ Configuration = tuple[Any, int]
 
 
 class _Approximation:
-    """Chooses among ways to the same state that differ only in their unanswered calls. A way is the bits of its calls."""
+    """Limits the number of ways to a state. A *way* is a bit mask of the calls that lead there.
+
+    The ways to one state have the same answered calls, and differ in the unanswered calls that they have used.
+    """
 
     def __init__(self, kind: Literal["strict", "lenient"], width: int, newest: int = NEVER) -> None:
         self.kind, self._width, self.newest = kind, width, newest
@@ -311,7 +329,7 @@ class _Search:
         return self._choose(after) if self._unanswered and len(after) > 1 else after
 
     def _choose(self, configurations: set[Configuration]) -> set[Configuration]:
-        """Keeps only the best ways to each state."""
+        """Drops or merges the configurations that differ only in their unanswered calls, as far as the width requires."""
         alike: dict[Configuration, list[int]] = {}
         for state, done in configurations:
             if (kept := alike.get(key := (state, done & ~self._unanswered))) is None:

@@ -175,6 +175,7 @@ def without_gc() -> Generator[None]:
 
 
 GARBAGE_OBJECTS = 2_000_000
+"""The number of new objects after which `with_rare_gc` collects garbage."""
 
 
 @contextlib.contextmanager

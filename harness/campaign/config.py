@@ -188,13 +188,18 @@ def label(settings: Settings) -> str:
 
     >>> label(Settings(nodes=3, faults="[{at: 1s, fault: kill}]", seed=7))
     'workload=cart nodes=3 faults=#b82b28'
+    >>> label(Settings(rounds=1, synced_start=False))
+    'workload=cart rounds=1 no-synced-start'
     """
     s = replace(settings, seed=None, runs="runs", leave_running=False)
     s = replace(s, faults=s.faults and f"#{hashlib.sha256(s.faults.encode()).hexdigest()[:6]}")
     # The default workload depends on the system, so the label always names the workload.
-    words = configuration.flags(s, also=() if s.preset else ("workload",))
-    parts = (f" {word[2:]}" if word.startswith("--") else f"={' '.join(word.split())}" for word in words)
-    return "".join(parts).strip()
+    choices = configuration.list_choices(s, also=() if s.preset else ("workload",))
+    switches = {True: "", False: "no-"}
+    return " ".join(
+        switches[value] + o.name if isinstance(value, bool) else f"{o.name}={' '.join(value.split())}"
+        for o, value in choices
+    )
 
 
 _Names = str | Annotated[list[str], Meta(min_length=1)] | None

@@ -92,11 +92,16 @@ class WithSettings(click.Command):
             if (setting := list_options().get(name.replace("-", "_"))) is None:
                 raise refuse_unknown("setting", name, settings)
             if setting.key not in settings:
+                if any(f"--{setting.name}" in each.opts for each in self.params):
+                    raise UsageError(
+                        f"this command has its own option for {name}: write `--{setting.name} {value}`"
+                    )
                 raise UsageError(f"`{context.command_path}` cannot change the setting {name}: leave it out")
             if not has_value:
                 raise UsageError(f"{SET} {name} has no value: write `{setting.usage}`")
-            if context.params.get(setting.key) is not None:
-                raise UsageError(f"--{setting.name} and {SET} both choose {name}: leave one of them out")
+            is_given = found.get(setting.key) is not None and not setting.form.is_repeated
+            if is_given or context.params.get(setting.key) is not None:
+                raise UsageError(f"the command gives two values for {name}: leave one of them out")
             found[setting.key] = [*(found[setting.key] or ()), value] if setting.form.is_repeated else value
         return found
 
@@ -115,7 +120,7 @@ _SET = click.Option(
     [SET, "assignments"],
     multiple=True,
     metavar="KEY=VALUE",
-    help=f"choose any setting, also one without a flag; {HELP_ALL} lists them; may be repeated",
+    help=f"choose a setting, also one without a flag; {HELP_ALL} lists them; use it once for each",
 )
 
 

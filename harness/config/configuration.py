@@ -465,6 +465,11 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
 
     Keys and options in `also` always get a flag, so that environment variables cannot change them.
     """
+    return [word for option, value in list_choices(s, also=also) for word in option.spell(value)]
+
+
+def list_choices(s: Settings, *, also: Iterable[str] = ()) -> list[tuple[Option, str | bool]]:
+    """Returns the settings that `flags` writes, each with its value. A setting that is repeated has several items."""
     always = set(also)
     if s.planted_bug is not None and s.preset is None:
         # Always include --workload. Without it, the option for the planted bug also sets the workload and other
@@ -479,14 +484,14 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
     usual = settings_of(unchanged)
     theirs = written_options(usual)
     changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}
-    words: list[str] = []
+    choices: list[tuple[Option, str | bool]] = []
     for o in list_options().values():
         value = s.get(o)
         if o.key == "options":
-            words += _flag(o, changed)
+            choices += _write_choice(o, changed)
         elif o.key in always or value != usual.get(o):
-            words += _flag(o, False if value is None and usual.get(o) is True else value)
-    return words
+            choices += _write_choice(o, False if value is None and usual.get(o) is True else value)
+    return choices
 
 
 def own_settings(s: Settings) -> dict[str, str]:
@@ -502,11 +507,11 @@ def own_flags(own: Mapping[str, str]) -> list[str]:
     return [word for key, text in own.items() for word in list_options()[key].spell(text)]
 
 
-def _flag(option: Option, value: Any) -> list[str]:
+def _write_choice(option: Option, value: Any) -> list[tuple[Option, str | bool]]:
     if isinstance(value, bool):
-        return option.spell(value)
+        return [(option, value)]
     texts = (value or ()) if option.form.is_repeated else [option.text(value)]
-    return [word for text in texts if text for word in option.spell(text)]
+    return [(option, text) for text in texts if text]
 
 
 def record_settings(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:

@@ -39,14 +39,14 @@ def note_parts(events: Events) -> None:
             continue
         asked = requests.pop(requests.index(value) if value in requests else -1) if requests else value
         is_new = events.type[row] == "ok" and (value != asked or isinstance(value, bool))
-        if is_new and not _is_seen_whole(events.f[row], asked, value):
+        if is_new and not _reaches_checker_whole(events.f[row], asked, value):
             sent = _count_words(asked)
             parts = [(name, word) for name, word in _list_words(value) if not _take(sent, word)]
             if parts and not (isinstance(value, str) and _ACKNOWLEDGMENT.fullmatch(value)):
                 events.more.setdefault(row, {})["parts"] = parts
 
 
-def _is_seen_whole(f: str, asked: Any, answer: Any) -> bool:
+def _reaches_checker_whole(f: str, asked: Any, answer: Any) -> bool:
     """Whether no conversion can drop a part of this answer. That is so for `Steps`, and for a read of one integer."""
     if type(answer) is Steps:
         return True

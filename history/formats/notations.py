@@ -356,7 +356,7 @@ def as_numbers(value: Any) -> Any:
     match value:
         case dict():
             return {key: as_numbers(each) for key, each in several.items()}
-        case [list(), *_]:
+        case [list(), *_] if all(isinstance(each, list) for each in several):
             return [[*each[:2], *map(as_numbers, each[2:])] for each in several]
         case list():
             return [as_numbers(each) for each in several]

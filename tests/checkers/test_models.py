@@ -329,3 +329,18 @@ def test_the_model_may_reject_an_operation_that_failed() -> None:
     result = sunder.check(events, model=sunder.Model(10, withdraw))
     assert result.verdict is Valid.UNKNOWN
     assert "nothing was tested" in result.message
+
+
+def test_an_approximate_search_names_only_results_that_were_possible() -> None:
+    def register(held: int, f: str, value: Any) -> Any:
+        if f == "cas":
+            return value[1] if held == value[0] else held, None
+        return (value, None) if f == "write" else (held, held)
+
+    timeouts = [("cas", [3, 0]), ("write", 3), ("cas", [3, 2]), ("cas", [0, 3])]
+    unanswered = [
+        {"process": n, "type": "invoke", "f": f, "value": v} for n, (f, v) in enumerate(timeouts, 10)
+    ]
+    reads = completed(("read", None, 2), ("read", None, 0), ("read", None, 1))
+    result = sunder.check([*unanswered, *reads], model=sunder.Model(0, register))
+    assert result.message.endswith("returned 1, but only 0 was possible")

@@ -68,6 +68,7 @@ _OTHER_FORMS = {
     "shrinking": "shrink",
     "shrunk": "shrink",
     "waived": "waive",
+    "witnesses": "witness",
 }
 _MARKUP = re.compile(r"<pre\b.*?</pre>|<[^>]*>", re.DOTALL)
 """Matches tags, and the logs of nodes, which use the same words in their own sense."""

@@ -378,6 +378,8 @@ def test_a_setting_without_a_flag_is_given_with_set_or_in_a_file() -> None:
         ("replay runs/latest --helper-image x", "write `--set helper_image=IMAGE`"),
         ("exec --out kept true", "write `--output DIRECTORY`"),
         ("run --weather", "write `--set jitter=true`"),
+        ("run --set vary=nodes --set vary=keys", "leave one of them out"),
+        ("replay runs/latest --set world=lockstep", "write `--world lockstep`"),
         ("run --set hol=1s", "did you mean 'hold'?"),
         ("run --set hold", "write `--set hold=DURATION`"),
         ("run --nodes 3 --set nodes=5", "leave one of them out"),
