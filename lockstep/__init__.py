@@ -60,8 +60,10 @@ Weak spots
 * Reads, and writes through a mapping, change no time of a file.
 * A machine has only one real user. So permissions are checked only without `Machine.has_root`, and only for that user.
 * A folder of the host gets a new inode when it is first renamed. A process that is inside stays in the old one.
-* Beside a mount of the host, the first change of a file makes a copy, and so does a rename into another folder
-  (supervisor/splits.py). A descriptor that was open before still has the old file.
+* The first change of a file of the host separates it from its other hard links.
+* Beside a mount of the host, a rename may make a copy, and so does the first change of a large file
+  (supervisor/splits.py). Descriptors, locks, mappings and working directories stay with the original, and the run
+  records a gap. It records none for inotify watches, or for sockets and hard links inside a copied folder.
 """
 
 from sunder.lockstep.host import find_cache, mount_machine

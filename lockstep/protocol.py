@@ -179,7 +179,7 @@ class Start(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Gap(NamedTuple):
-    """A program has asked for a feature of Linux that lockstep lacks, and has got an error."""
+    """A program has asked for a feature of Linux that lockstep lacks. Usually, it has got an error."""
 
     node: str
     program: str

@@ -10,7 +10,8 @@ import mmap
 import os
 import re
 import stat
-from collections.abc import Generator
+import sys
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -24,7 +25,7 @@ from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors
 from sunder.lockstep.supervisor.disk import Disk
 from sunder.lockstep.supervisor.fifos import Fifos
 from sunder.lockstep.supervisor.futexes import list_shared_mappings
-from sunder.lockstep.supervisor.gaps import Missing
+from sunder.lockstep.supervisor.gaps import Gaps, Missing
 from sunder.lockstep.supervisor.linux import AT_FDCWD
 from sunder.lockstep.supervisor.metadata import BLOCK_BYTES, Metadata
 from sunder.lockstep.supervisor.output import Naming, name_open, name_path
@@ -43,12 +44,13 @@ from sunder.machine.disk.journal import ALLOCATION_MODES, KEEP_SIZE, File, list_
 from sunder.machine.disk.names import USER, Folder
 from sunder.machine.syscalls import Call
 
-MS_SYNC, NO_FOLLOW, REMOVE_FOLDER, RENAME_EXCHANGE = 4, 0x100, 0x200, 2
+MS_SYNC, NO_FOLLOW, REMOVE_FOLDER, RENAME_NOREPLACE, RENAME_EXCHANGE = 4, 0x100, 0x200, 1, 2
 PATH_MAX, IDS = 4096, 1 << 32
 UTIME_NOW, UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 EXT4, BLOCKS = 0xEF53, 1 << 24
 INVENTED = "/dev/.proc"
 """The file that a program really opens when it asks for an invented one."""
+IN_USE = "a change to an open or linked file or folder beside a mount (work in a copy without mounts)"
 
 Place = tuple[Key | None, str]
 """A folder, if it exists, and a name in it."""
@@ -65,9 +67,10 @@ class Files:
         metadata: Metadata,
         proc: ProcFiles,
         fifos: Fifos,
+        gaps: Gaps,
     ) -> None:
         self._descriptors, self._regular, self._metadata = descriptors, regular, metadata
-        self._proc, self._fifos = proc, fifos
+        self._proc, self._fifos, self._gaps = proc, fifos, gaps
         self.disks: dict[Node, Disk] = {}
         self.opened: dict[Node, dict[str, None]] = {}
         """The paths that each node has tried to read or to execute."""
@@ -116,7 +119,7 @@ class Files:
         if flags & os.O_TMPFILE == os.O_TMPFILE:
             return self._open_nameless(thread)
         if flags & (os.O_ACCMODE | os.O_TRUNC):
-            self._prepare_change(thread.node, path)
+            self._prepare_change(thread, path)
         self._regular.outputs.notice_open(thread, path, lambda: _can_open(thread.node, path, flags))
         if not flags & (os.O_CREAT | os.O_TRUNC):
             source = bytecode.provide(thread.node.root, path, self._metadata.began_ns)
@@ -166,11 +169,24 @@ class Files:
             base = link
         return os.path.join(base, path) if path else base
 
-    def _prepare_change(self, node: Node, path: str, flags: int = 0, *, is_of_name: bool = False) -> None:
+    def _prepare_change(self, thread: Thread, path: str, flags: int = 0, *, is_of_name: bool = False) -> None:
         """Replaces a part of a split folder by a copy (splits.py). For a subfolder, only a change of its name needs that."""
+        node = thread.node
         key = _find_key(node, path, flags) if node.splits.parts else None
         if key and key in node.splits.parts and (is_of_name or not _find_key(node, f"{path}/.")):
+            self._check_unused(thread, path, flags)
             node.splits.replace(key, partial(self._metadata.notice_copy, node))
+
+    def _check_unused(self, thread: Thread, path: str, flags: int) -> None:
+        """Records a gap if a copy of this path would leave a user of the original behind.
+
+        The call continues, because most programs only close the original afterwards.
+        """
+        with _opening(thread.node, path, os.O_PATH | flags) as fd:
+            status, top = os.fstat(fd), linux.read_path(f"/proc/self/fd/{fd}")
+        is_linked = stat.S_ISREG(status.st_mode) and status.st_nlink > 1
+        if is_linked or any(f"{each}/".startswith(f"{top}/") for each in _list_used_paths(thread.node)):
+            self._gaps.add(thread.process, Missing(IN_USE, errno.EBUSY, IN_USE))
 
     # Names
 
@@ -197,9 +213,9 @@ class Files:
                     self._metadata.remove_hidden(thread.node, fd)
                 if _find_key(thread.node, path) in thread.node.splits.parts and os.listdir(fd):
                     return -errno.ENOTEMPTY  # a copy could be large, and would be in vain
-            self._prepare_change(thread.node, path, os.O_NOFOLLOW, is_of_name=True)
+            self._prepare_change(thread, path, os.O_NOFOLLOW, is_of_name=True)
         else:
-            self._prepare_change(thread.node, path, os.O_NOFOLLOW)
+            self._prepare_change(thread, path, os.O_NOFOLLOW)
             with suppress(OSError), _opening(thread.node, path, os.O_PATH | os.O_NOFOLLOW) as fd:
                 event = self._regular.outputs.capture_destruction(thread, "unlink", fd)
         if not (failed := self.change_name_at(thread, folder, name)) and event:
@@ -222,8 +238,9 @@ class Files:
     def renameat(self, thread: Thread, source: int, old: Address, target: int, new: Address) -> int:
         origin, path = self._resolve(thread, source, old), self._resolve(thread, target, new)
         flags = thread.registers[R8] if thread.registers[NUMBER] == Call.renameat2 else 0
-        for each in (origin, path):
-            self._prepare_change(thread.node, each, os.O_NOFOLLOW, is_of_name=True)
+        # `mv FILE FOLDER` first tries RENAME_NOREPLACE, which must not cause a copy of the folder.
+        for each in (origin,) if flags & RENAME_NOREPLACE else (origin, path):
+            self._prepare_change(thread, each, os.O_NOFOLLOW, is_of_name=True)
         event = self._capture_naming(
             thread, "exchange" if flags & RENAME_EXCHANGE else "rename", origin, path
         )
@@ -263,6 +280,7 @@ class Files:
                 if is_one_mount := _is_one_mount(node, old, new):
                     if flags & RENAME_EXCHANGE or (moved and node.splits.is_split(moved)):
                         raise Missing("such a rename beside a mount", errno.EXDEV, "cross-device link")
+                    self._check_unused(thread, old, os.O_NOFOLLOW)
                     notice = partial(self._metadata.notice_copy, node)
                     node.splits.move(source, name, target, new_name, flags, notice)
                     return 0
@@ -281,7 +299,7 @@ class Files:
         path, origin, event = self._resolve(thread, target, new), "", None
         with suppress(OSError):  # the kernel reports a wrong source
             origin = self._resolve(thread, source, old)
-            self._prepare_change(thread.node, origin, os.O_NOFOLLOW)
+            self._prepare_change(thread, origin, os.O_NOFOLLOW)
             event = self._capture_naming(thread, "link", origin, path)
         if not (failed := self._change_names(thread, path)) and event:
             event.done_ns = event.at_ns
@@ -327,7 +345,7 @@ class Files:
 
     def truncate(self, thread: Thread, name: Address, size: Long) -> int | None:
         path = self._resolve(thread, AT_FDCWD, name)
-        self._prepare_change(thread.node, path)
+        self._prepare_change(thread, path)
         self._capture_truncation(thread, path, size)
         key = _find_key(thread.node, path)
         return key and self._resize(thread, key, size)
@@ -422,6 +440,20 @@ class Files:
     def fstatat(self, thread: Thread, folder: int, name: Address, result: Address) -> int:
         changes = {RSI: _invent(thread, "")} if self._proc.is_invented(thread, name) else {}
         return self._metadata.repair_stat(thread, result, changes)
+
+    def access(self, thread: Thread, name: Address, rights: int) -> int | None:
+        return self.faccessat(thread, AT_FDCWD, name, rights)
+
+    def faccessat(self, thread: Thread, folder: int, name: Address, rights: int) -> int | None:
+        if self._proc.is_invented(thread, name):
+            return -errno.EACCES if rights & ~os.R_OK else 0
+        if not rights & os.W_OK:
+            return None
+        # A part is read-only just until its first change. The kernel checks the permissions before the mount.
+        if (result := thread.execute()) != -errno.EROFS:
+            return result
+        key = _find_key(thread.node, self._resolve(thread, folder, name))
+        return 0 if key in thread.node.splits.parts else result
 
     def statfs(self, thread: Thread, file: Long, result: Address) -> int:
         """Shows a large disk that is half full, unless a fault has filled it."""
@@ -518,7 +550,7 @@ class Files:
         return self._change_xattr(thread, self._find_key_at(thread, AT_FDCWD, name, 0), attribute)
 
     def change_open_xattr(self, thread: Thread, number: int, attribute: Address) -> int:
-        return self._change_xattr(thread, self._descriptors.find(thread, number).key, attribute)
+        return self._change_xattr(thread, self._find_key_at(thread, number, 0, 0), attribute)
 
     def _change_xattr(self, thread: Thread, key: Key | None, attribute: Address) -> int:
         if not thread.memory.read_text(attribute).startswith(USER):
@@ -533,15 +565,30 @@ class Files:
     def _find_key_at(self, thread: Thread, folder: int, name: Address, flags: int) -> Key | None:
         """Returns the file whose attributes a call is about to change."""
         if not (name and thread.memory.read_text(name)):
-            return None if folder == AT_FDCWD else self._descriptors.find(thread, folder).key
+            if folder == AT_FDCWD:
+                return None
+            descriptor = self._descriptors.find(thread, folder)
+            if descriptor.kind == stat.S_IFREG and descriptor.key in thread.node.splits.parts:
+                raise Missing(IN_USE, errno.EROFS)
+            return descriptor.key
         path, flags = self._resolve(thread, folder, name), os.O_NOFOLLOW if flags & NO_FOLLOW else 0
-        self._prepare_change(thread.node, path, flags)
+        self._prepare_change(thread, path, flags)
         return _find_key(thread.node, path, flags)
 
 
 def _is_one_mount(node: Node, old: str, new: str) -> bool | None:
     source, target = (_find_place(node, each)[0] for each in (old, new))
     return node.splits.is_one_mount(source, target) if source and target else None
+
+
+def _list_used_paths(node: Node) -> Iterator[str]:
+    """Yields the working directories, the open files and the shared mappings of all processes."""
+    for process in node.processes:
+        for thread in process.threads[:1]:  # the first thread of the process may have ended
+            with suppress(OSError):
+                links = [f"/proc/{thread.tid}/cwd", *map(str, Path(f"/proc/{thread.tid}/fd").iterdir())]
+                yield from map(linux.read_path, links)
+                yield from (linux.read_path(link) for _, _, link in _list_mapped(process, 0, sys.maxsize))
 
 
 def _check_device(node: Node, path: str) -> None:

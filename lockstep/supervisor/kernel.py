@@ -44,7 +44,7 @@ class Kernel:
         self.descriptors = Descriptors(scheduler, regular)
         self.sockets = Sockets(scheduler, self.descriptors, self.gaps)
         self.proc = ProcFiles(scheduler, self.sockets.ports, self.metadata)
-        self.files = Files(self.descriptors, regular, self.metadata, self.proc, Fifos(scheduler))
+        self.files = Files(self.descriptors, regular, self.metadata, self.proc, Fifos(scheduler), self.gaps)
         self.processes = Processes(scheduler, self.futexes, self.files, self.descriptors, self.tracer)
         self.deaths = Deaths(scheduler, self.processes)
         self.polling = Polling(scheduler, self.descriptors)

@@ -105,14 +105,6 @@ class ProcFiles:
         thread.memory.write(result, target.ljust(size, b"\0"))
         return len(target)
 
-    def access(self, thread: Thread, name: Address, rights: int) -> int | None:
-        if not self.is_invented(thread, name):
-            return None
-        return -errno.EACCES if rights & ~os.R_OK else 0
-
-    def faccessat(self, thread: Thread, folder: int, name: Address, rights: int) -> int | None:
-        return self.access(thread, name, rights)
-
     def is_invented(self, thread: Thread, name: Address) -> bool:
         """Whether this is the absolute path of a file that only `render` has. Raises Missing as that does."""
         path = thread.memory.read_text(name) if name else ""

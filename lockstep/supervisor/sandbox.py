@@ -137,6 +137,8 @@ class Sandbox:
         self._shared: dict[str, str] = {}
         self._changes: dict[str, dict[str, Path]] = {}
         """For each node, the folders that get its changes, by the paths at which it sees them."""
+        self._copies: dict[Path, tuple[int, int]] = {}
+        """The files that were copied into split folders, with their first times. These show whether a node has changed one."""
         self._machine: Machine
         self._splits: Splits
         """The machine that is being built, and its split folders."""
@@ -184,7 +186,8 @@ class Sandbox:
         given = {*machine.files, *SYSFS, MTAB, *(each.target for each in machine.mounts)}
         for target, changes in self._changes[machine.name].items():
             for source in _list_files(changes):
-                if (path := os.path.join(target, source.relative_to(changes))) not in given:
+                path = os.path.join(target, source.relative_to(changes))
+                if path not in given and self._copies.get(source) != _read_times(source):
                     _copy_with_holes(source, folder / path.lstrip("/"))
 
     def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
@@ -297,16 +300,24 @@ class Sandbox:
                 if os.path.islink(first):
                     entry.symlink_to(os.readlink(first))
                 elif os.path.isfile(first):
-                    entry.touch()
-                    linux.bind_read_only(first, str(entry))
-                    if not self._find_options(first) & os.ST_RDONLY:
-                        self._splits.add_part(entry)
+                    self._show_file(first, entry, entries=len(names))
                 elif os.path.isdir(first):
                     entry.mkdir()
                     inner = Mount(f"{mount.target}/{name}", (*filter(os.path.isdir, paths),))
                     self._show_folder(inner, entry, is_in_split=name not in mounts_below)
                     if name in mounts_below:
                         self._splits.add_volume(entry)
+
+    def _show_file(self, source: str, entry: Path, *, entries: int) -> None:
+        """`entries` is the number of names in the split folder."""
+        options = self._find_options(source)
+        if not options and self._splits.copy_if_small(Path(source), entry, entries=entries):
+            self._copies[entry] = _read_times(entry)
+            return
+        entry.touch()
+        linux.bind_read_only(source, str(entry))
+        if not options & os.ST_RDONLY:
+            self._splits.add_part(entry)
 
     def _find_options(self, source: str) -> int:
         """Returns the options of the host's mount that the node keeps."""
@@ -334,6 +345,11 @@ def _list_files(folder: Path) -> Iterator[Path]:
                 yield from _list_files(path)
             elif stat.S_ISREG(status.st_mode):
                 yield path
+
+
+def _read_times(file: Path) -> tuple[int, int]:
+    status = file.stat()
+    return status.st_mtime_ns, status.st_ctime_ns
 
 
 def _copy_with_holes(source: Path, target: Path) -> None:

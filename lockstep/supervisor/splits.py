@@ -1,10 +1,12 @@
 """Lets a node change a folder of the host that has a mount below it, such as a project with a volume inside.
 
-Without root, the kernel refuses an overlay of such a folder. So the sandbox *splits* it: it makes a folder in memory, and
-mounts each entry there on its own. Such a mount is a *part*. A file is a read-only part, and a subfolder is an overlay.
+In a user namespace, the kernel refuses an overlay of such a folder. So the sandbox *splits* it: it makes a folder in
+memory, copies the small files there, and mounts each other entry on its own. Such a mount is a *part*. A file is a
+read-only part, and a subfolder is an overlay.
 
 The host has no mounts at these places, so programs must not notice them. A part is replaced by a copy just before a
-program changes it in a way that a mount forbids. A rename between two parts is a copy too.
+program changes it in a way that a mount forbids. A rename between two parts is a copy too. A process that
+uses the original does not follow to the copy, so files.py then records a gap.
 """
 
 import os
@@ -22,6 +24,8 @@ Key = tuple[int, int]
 NoticeCopy = Callable[[Key, Key], None]
 
 COPY = ".lockstep-copy"
+COPIED_BYTES_MAX = 16 << 20
+"""The memory for the small files of one split folder. Each entry has an equal share."""
 
 
 class Splits:
@@ -44,6 +48,16 @@ class Splits:
         self.parts.setdefault(key, []).append((self._folders[parent], part.name))
         if part.is_dir():
             self._volumes[key[0]] = parent[0]
+
+    def copy_if_small(self, source: Path, target: Path, *, entries: int) -> bool:
+        """Returns whether the file was copied. One that would lose its owner or its hard links must become a part."""
+        status = source.stat()
+        is_plain = status.st_nlink == 1 and (self._has_root or not status.st_uid)
+        if is_plain and status.st_size * entries <= COPIED_BYTES_MAX:
+            with suppress(OSError):  # the caller may be unable to read it
+                shutil.copy2(source, target)
+                return True
+        return False
 
     def add_volume(self, folder: Path) -> None:
         """Notes a mount that the host has too."""

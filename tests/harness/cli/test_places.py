@@ -1,6 +1,7 @@
 """In containers, under sudo and with unusual folders, each command works, or says in one sentence what to do."""
 
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -45,27 +46,50 @@ def test_without_any_world_a_project_is_refused_with_the_cure(tmp_path: Path, co
 BESIDE_MOUNTS = """
     try() { "$@" 2>&- && echo "$*: works" || echo "$*: fails"; }
     rename() { perl -e 'rename $ARGV[0], $ARGV[1] or exit 1' "$@"; }
+    try test -w locked; try test -w large; try test -w read-only; echo new >>large
+    exec 3<locked; flock 3; exec 4<>locked; try flock -n 4; try perl -e 'chmod 0600, *STDIN or exit 1' <&3
     echo new >>changed; echo new >bound; chmod 600 private
     try rm removed; try rename moved sub/moved; try rename sub/inner inner; try rmdir sub; try rename sub other
     try rmdir empty; try rename deep deeper; try touch deeper/volume/file; try rename deeper/volume/file file
     try rmdir deeper/volume; try touch read-only/file; cp /bin/true noexec; try noexec/true
     cat changed bound other/moved; stat -c %a private; ls . inner
 """
+IN_USE = """
+    run() { cp "$(command -v perl)" "/tmp/$1"; "/tmp/$1" -e "$2; exit 1"; }
+    run open 'open F, ">", "new"; rename "new", "sub/new"'
+    run inside 'chdir "sub/inner"; rename "../../sub", "../../other"'
+    run locked 'open F, "<", "large"; flock F, 2; open G, "+<", "large"'
+    run chmod 'open F, "<", "huge"; chmod 0600, *F'
+    run linked 'open F, ">>", "linked"'
+    run closed 'rename "moved", "empty/moved"'
+"""
 
 
 @pytest.mark.slow
 def test_a_command_changes_a_project_with_mounts_inside_as_in_a_shell(tmp_path: Path) -> None:
     (tmp_path / "test.sh").write_text(BESIDE_MOUNTS)
+    (tmp_path / "in-use.sh").write_text(IN_USE)
     script = f"""
         mkdir project; cd project; mkdir -p sub/inner empty deep/volume read-only noexec
-        for each in changed private removed moved bound ../outside sub/inner/file; do echo old >$each; done
+        for each in changed locked private removed moved bound ../outside sub/inner/file; do echo old >$each; done
         mount -t tmpfs none deep/volume; mount -t tmpfs -o ro none read-only; mount -t tmpfs -o noexec none noexec
-        mount --bind ../outside bound
+        mount --bind ../outside bound; truncate -s 9M large huge; touch linked; ln linked link
+        {SUNDER} exec --output ../kept sh ../in-use.sh 2>../gaps || true
         {SUNDER} exec sh ../test.sh; sh ../test.sh
     """
     code, said = shell(script, tmp_path)
     simulated, _, real = said.partition("PASSED  seed 1\n")
-    assert code == 0 and simulated == real and real.count(": fails") == 5
+    assert code == 0 and simulated == real and real.count(": fails") == 7
+    gaps = (tmp_path / "gaps").read_text()
+    assert re.findall(r"(\w+) asked for .* beside a mount", gaps) == [
+        "open",
+        "inside",
+        "locked",
+        "chmod",
+        "linked",
+    ]
+    written = {each.name for each in (tmp_path / "kept").rglob("*")}
+    assert "new" in written and "private" not in written
 
 
 @pytest.mark.slow
