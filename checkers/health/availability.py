@@ -84,7 +84,7 @@ class Availability(Checker):
     kinds = {
         "availability": claim,
         "load": "enough operations succeed, during the faults and after them",
-        errors.OBLIGATION: "a checker has judged each failed operation, or a fault explains it",
+        errors.OBLIGATION: "each failed operation is left to a checker, or has a cause such as a fault",
         members.OBLIGATION: "each member still takes part in writes after the faults",
     }
     finds = "outage"

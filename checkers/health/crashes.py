@@ -97,7 +97,7 @@ class Crashes(Checker):
     claim = "no node exits unless sunder stops it, and every node comes back"
     subject = "run"
     guarantee = bool | CrashGuarantee
-    kinds = {"node": "{} never crashes, stops in time, and returns after every fault"}
+    kinds = {"node": "{} never crashes, exits in time when stopped, and returns after every fault"}
     finds = "crash"
     early_kinds = (stops.HUNG_STOP,)
 

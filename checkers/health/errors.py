@@ -133,7 +133,7 @@ class Ledger:
             judged = sums.pop(JUDGED, 0)
             causes = ", ".join(f"{account}: {count:,}" for account, count in sums.items())
             failed = plural.count(self.counts.total(), "failed operation")
-            text = f"of {failed}, {plural.count(judged, 'is', 'are')} judged, and {sum(sums.values()):,} explained"
+            text = f"of {failed}, {plural.count(judged, 'is', 'are')} left to the checkers, and {sum(sums.values()):,} explained"
             return mark_met(
                 OBLIGATION,
                 text + (causes and f" ({causes})") if self.counts else "no operation failed",

@@ -57,7 +57,7 @@ TABLE = (
     Excuse("election", (Kind.TRANSIENT_ERROR,), TO_NODES, "any", ends.AFTERMATH,
            "Nodes may need to start, connect again, elect a leader or catch up."),
     Excuse("closed-port", (Kind.CLOSED_PORT,), TO_NODES, "majority", ends.AFTERMATH,
-           "A node closes its port only if it is hit itself, or has lost its majority."),
+           "A node may close its port only if a fault hits it, or if it has lost its majority."),
     Excuse("active-fault", (Kind.OTHER_ERROR,), TO_NODES, "any", ends.START_OF_HEAL,
            "A node may pass on any error of a peer."),
     Excuse("repair", (Kind.OTHER_ERROR, Kind.DAMAGE_ERROR), TO_FILES | _UNPREDICTABLE, "any", ends.AFTERMATH,
@@ -69,7 +69,7 @@ TABLE = (
     Excuse("disturbed", (Kind.SLOW_FAILURE,), ANY_HARM, "any", ends.START_OF_HEAL,
            "A request may wait in vain during any fault."),
     Excuse("change-of-role", (Kind.REFUSALS, Kind.INTERRUPTED_THREAD, Kind.UNREADABLE_PROPERTY), ANY_HARM, "any", ends.AFTERMATH,
-           "Any fault may cost a node its role, or a client its session."),
+           "After any fault, a node may lose its role, such as leader, and a client may lose its session."),
 
     # Faults on clients
     Excuse("killed-client", (Kind.KILLED_CLIENT,), Harm.CLIENT_DOWN, "own", ends.HEAL,

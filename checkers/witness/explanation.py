@@ -308,7 +308,7 @@ class WitnessText:
         """Returns the role of the operation in the witness."""
         at = self.anomaly.witness.index(op.index)
         why = self.anomaly.why[at] if at < len(self.anomaly.why) else ""
-        return f"{why} (context)" if op.index in self.anomaly.context else why
+        return f"{why} (not part of the proof)" if op.index in self.anomaly.context else why
 
 
 def _table_lines(table: Sequence[Sequence[str]]) -> list[str]:

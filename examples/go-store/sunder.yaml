@@ -6,7 +6,7 @@ files: [bin/kv]
 command: bin/kv $DATA $PEERS
 port: 8000
 
-timing: {election: 500ms}   # nodes wait so long for each other
+timing: {election: 500ms}   # the store's election timeout
 
 defaults:
   world: lockstep

@@ -110,4 +110,4 @@ def _count_faults(history: History) -> str:
     injected = (
         f"; {sum(op.type == 'ok' for op in asked)} of {plural.count(planned, 'planned fault')} injected"
     )
-    return f"{injected}{f' in {rounds:,} settled rounds' if rounds > 1 else ''}" if planned else ""
+    return f"{injected}{f' in {rounds:,} rounds' if rounds > 1 else ''}" if planned else ""

@@ -74,9 +74,9 @@ def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
         return f"{debug} " + shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
 
     if node and (world.has_debugger or world.simulated) and _is_default(run, focus.message):
-        steps.append(Step("Stop at the decisive moment", debug))
+        steps.append(Step("Stop at the decisive event", debug))
     elif node and world.has_debugger:
-        steps.append(Step("Stop just before the decisive moment", debug_at(node, focus.decisive_ns)))
+        steps.append(Step("Stop just before the decisive event", debug_at(node, focus.decisive_ns)))
     if node and world.has_debugger:
         steps.append(Step(f"Set breakpoints on {node} before it goes wrong", debug_at(node, focus.begin_ns)))
         for place, lost_ns in focus.losses[:1]:

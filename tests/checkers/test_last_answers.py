@@ -18,7 +18,7 @@ def list_context(history: History, checker: str) -> list[tuple[object, str]]:
     [verdict] = check_all(history, [checker])
     text = WitnessText(history, found := verdict.anomalies[0])
     return [
-        (op.invoke.value, text.why(op).removesuffix(" (context)"))
+        (op.invoke.value, text.why(op).removesuffix(" (not part of the proof)"))
         for op in history.at(found.context)
         if op.f == "put"
     ]

@@ -158,7 +158,7 @@ def test_the_console_and_the_report_say_what_is_open_waived_and_sent(tmp_path: P
     report = (tmp_path / "latest" / "report.html").read_text()
     for text in (printed, report):
         assert "--waive names it; it would be open" in text
-        assert "operations a second sent during the load (50,000 planned)" in text
+        assert "operations sent per second (50,000 planned)" in text
     assert printed.startswith("UNKNOWN  fault:pause: ")
     assert printed.endswith("next     try a longer --time, or another --seed\n")
     assert 'id="obligations"' in report

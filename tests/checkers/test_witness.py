@@ -42,7 +42,7 @@ def test_a_witness_is_shown_in_order_with_explanations() -> None:
         "     2  0.002 s  client 1 via n2  put 2 to x after reading 1 -> ok",
         "          acknowledged, so it must stay until a newer value replaces it",
         "     4  0.004 s  client 0 via n1  get of x -> 2",
-        "          returned 2, so the write had taken effect (context)",
+        "          returned 2, so the write had taken effect (not part of the proof)",
         "     6  0.006 s  reader via n3    final get of x -> 1",
         "          final state: neither 2 nor a newer value that replaced it; shows 1",
         "     2 -superseded-> 0  the later write replaced the earlier one, directly or through other writes",

@@ -266,7 +266,9 @@ def introduce_lines(entry: Entry) -> str:
     Without enough valid runs, a variant can only come from a comparison with the runs of a muted or known entry.
     """
     return (
-        "No green run has:" if entry.green_jobs >= GREEN_JOBS_MIN else "The muted or known runs did not have:"
+        "Seen in no valid run:"
+        if entry.green_jobs >= GREEN_JOBS_MIN
+        else "The muted or known runs did not have:"
     )
 
 

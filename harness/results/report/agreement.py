@@ -45,7 +45,9 @@ def in_words(time: Agreement) -> str:
         if len(time.rounds) > 1:
             notes.append(f"they agreed after {len(uppers):,} of {len(time.rounds):,} {counted}")
     if time.cut_short:
-        notes.append(f"the next fault came too early after {count(len(time.cut_short), 'more heal')}")
+        notes.append(
+            f"after {count(len(time.cut_short), 'other heal')}, the next fault began before the replicas agreed"
+        )
     if slower := time.slower_cut_short:
         notes.append(f"one of these took at least {_text(slower.lower)}: {slower.came_last}")
     said += f"; {time.came_last}" if time.came_last else ""

@@ -121,7 +121,7 @@ def _describe_controls(history: History) -> str:
         if passed := list_controls(history):
             return f"passed for {', '.join(passed)}"
     if history.header.system in OWN_SYSTEMS:
-        return "none in this run; planted bugs show that sunder can observe its built-in databases"
+        return "none in this run; for built-in databases, tests with planted bugs show that sunder detects failures"
     return "none; the verdict trusts that the history shows what happened"
 
 
@@ -158,7 +158,7 @@ def _describe_load(history: History, verdicts: Sequence[Verdict]) -> str:
         rested_ns = sum(op.end_ns - op.invoke.time for op in settles if not _has_clients(history, op))
         seconds = max(0.001, (history.event(history.phases["heal"]).time - rested_ns) / 1e9)
     limits = (f"; one core, because {op.value}" for op in history.select_observations(SHARED_PROCESS)[:1])
-    return f"{_number(sent / seconds)} operations a second sent during the load ({planned}{''.join(limits)})"
+    return f"{_number(sent / seconds)} operations sent per second ({planned}{''.join(limits)})"
 
 
 def _has_clients(history: History, step: Operation) -> bool:

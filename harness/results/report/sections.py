@@ -69,7 +69,7 @@ def witnesses(
             id="witness",
         )
     if others := [each for each in numbered if not each[1].judged]:
-        lead = "These anomalies break no obligation that counts, so they do not affect the verdict."
+        lead = "This run was not required to be free of these anomalies, so they do not affect the verdict."
         measured = titled_section("Anomalies that do not count", lead, _fold_anomalies(others, run))
     return witness, measured
 
@@ -324,9 +324,11 @@ def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Mark
     """Shows all that the run had to prove, with the evidence."""
     if not found:
         return Markup()
-    lead = "The test had to prove all of this. The run is unknown if one obligation is open."
+    lead = "The run had to prove all of this. If an obligation is open (undecided), the verdict is unknown."
     if any(each.status is Status.BROKEN for each in found):
-        lead = "What the run has decided. Its failure may have kept it from testing more."
+        lead = (
+            "Undecided obligations are left out, because the failure may have kept the run from testing them."
+        )
         found = [each for each in found if each.status is not Status.OPEN]
     rows = (
         {

@@ -10,7 +10,7 @@ HOW = {
     "partition": "the simulated network cuts each link",
     "network": "the simulated network delays, drops, duplicates and reorders packets; TCP hides most of this",
     "client": "SIGSTOP or SIGKILL for clients, or the simulated network cuts them off",
-    "clock": "an error on the node's simulated wall clock; monotonic clocks are not affected",
+    "clock": "the node's simulated wall clock is made wrong; monotonic clocks are not affected",
     "power": "silence on the network and SIGKILL, then the simulated disk drops or tears a random subset of the unsynced writes and names",
     "wipe": "SIGKILL, then the data directory is emptied",
     "rollback": "SIGKILL, then an earlier copy of the data directory replaces the current one",

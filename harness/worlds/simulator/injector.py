@@ -37,7 +37,7 @@ from sunder.nemeses.target import nodes_in
 MECHANISMS = {
     "partition": "the simulated network cuts each link",
     **mechanisms(SimProcess.mechanisms),
-    "clock": "an error on the node's simulated wall clock; monotonic clocks are not affected",
+    "clock": "the node's simulated wall clock is made wrong; monotonic clocks are not affected",
     "network": "packets are delayed, dropped, duplicated and reordered at random; TCP hides most of this",
     "power": "the process is killed, and a random subset of its unsynced writes and names is dropped or torn",
     "wipe": "the process is killed, and its simulated disk is emptied",

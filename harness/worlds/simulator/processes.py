@@ -42,7 +42,7 @@ class SimProcess:
     mechanisms: ClassVar[Mapping[Signal, str]] = {
         "KILL": "the process's tasks never run again; the page cache stays",
         "TERM": "the process answers its open requests, closes its log and exits",
-        "STOP": "all events of the process wait, in order, until it resumes",
+        "STOP": "the process is frozen, and handles its pending work in order when it resumes",
         "CONT": "the waiting events of the process happen, in order",
     }
     stop_seconds = None

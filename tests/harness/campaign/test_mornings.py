@@ -51,7 +51,7 @@ def test_a_rare_warning_makes_a_variant_that_no_mute_covers_and_no_other_bug_rep
     project.campaign(code=1)
     project.sunder("bugs", project.entries[0]["id"], "--mute", code=0)
     project.commit("Catch up", "stale-cache stale-catchup")
-    assert f"No green run has: {WARNING}" in project.campaign(code=1).said
+    assert f"Seen in no valid run: {WARNING}" in project.campaign(code=1).said
     variant, plain = project.entries
     assert (variant["lines"], variant["accepted"], plain["lines"], plain["accepted"]) == (
         [WARNING],

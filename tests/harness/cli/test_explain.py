@@ -105,7 +105,7 @@ def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Pa
     assert re.search(r"(?s)Stack of n1 at \S+ s:\n.*← Exchange\w*\.\w+ \(store/exchange.py:\d+\)", told)
     assert len(told.splitlines()) <= 60
     (tmp_path / "script").write_text("up\np key\ncontinue\n")
-    [command] = re.findall(r"(?m)^ +(sunder debug .*)  # Stop at the decisive moment$", told)
+    [command] = re.findall(r"(?m)^ +(sunder debug .*)  # Stop at the decisive event$", told)
     done = python("-m", *command.split(), "--script", "script", at=tmp_path)
     assert "b'b/k17'" in done.stdout and "byte for byte" in done.stdout + done.stderr
 

@@ -47,7 +47,7 @@ GROUPS = {
 }
 """The heading and the explanation of each group."""
 
-SYMPTOMS = "A symptom stands for failed runs that were not shrunk. One bug may cause several symptoms."
+SYMPTOMS = "A symptom groups failed runs that look alike, but whose cause is not known yet. One bug may cause several symptoms."
 
 
 def render(s: Summary) -> Markup:

@@ -87,7 +87,7 @@ def _list_tiles(
     """Yields what a system has measured. `worse` has the measures that are clearly slower than before."""
     notes = {
         LOST: f"of {figures.tally.get('acknowledged writes', 0):,} acknowledged",
-        SIBLINGS: f"{count(figures.tally.get('keys with siblings', 0), 'key')} kept siblings",
+        SIBLINGS: f"{count(figures.tally.get('keys with siblings', 0), 'key')} ended with siblings",
     }
     for title, note in notes.items():
         if (number := read_count(figures, title)) is not None:

@@ -33,8 +33,8 @@ CHART_WIDTH, CHART_MARGIN = 376, 6
 """Three charts fit beside each other, and one fits on a phone."""
 
 HISTOGRAMS = {
-    tally.ROUNDS: "by the seconds within which the replicas agreed",
-    tally.MEMBERS: "by the seconds within which each had caught up",
+    tally.ROUNDS: "by convergence time",
+    tally.MEMBERS: "by the time to catch up",
 }
 
 

@@ -114,7 +114,7 @@ def _list_series(nights: Sequence[Night]) -> Iterator[Series]:
 
     Each system gets its own series, so that a slow system cannot hide a change in a fast one.
     """
-    legend = "height: jobs; ✕ invalid, ? unknown, ! harness error"
+    legend = "height: number of jobs; ✕ invalid, ? unknown, ! harness error"
     yield Series("Verdict", legend, _format_count, [*map(_read_verdict, nights)])
     systems = sorted({system for each in nights for system in each.report.figures})
     for system in systems:

@@ -279,6 +279,9 @@ TEXT_MAX = 220
 VALUE_MAX = 60
 
 _UNITS = {"_ns": 1, "_us": 1_000, "_ms": 1_000_000}
+_LINK_LABELS = {"carried": "working links", "lost": "cut links"}
+"""What a report calls the fields of `links.working_links`."""
+
 _ABOUT_THE_PROBE = frozenset({"within_ns", "looks_ns", "applied_us", "processes"})
 """Fields that are ignored when two observations are compared. They describe the measurement, not the node."""
 
@@ -329,6 +332,8 @@ def difference(before: Any, after: Any, *, clocks: bool = False) -> str:
     'n1 process: running → dead; n1 unsynced: 3 → 0'
     >>> difference({"n1": {"offset_ns": 0, "within_ns": 7}}, {"n1": {"offset_ns": -2_000_000_000, "within_ns": 9}})
     'n1 offset: 0 → −2 s'
+    >>> difference({"carried": 6, "lost": []}, {"carried": 5, "lost": ["n1>n2"]})
+    'working links: 6 → 5; cut links: none → n1>n2'
     """
     old, new = _flat(mapping(before), clocks=clocks), _flat(mapping(after), clocks=clocks)
     fields: dict[tuple[str, str], list[str]] = {}
@@ -345,6 +350,8 @@ def difference(before: Any, after: Any, *, clocks: bool = False) -> str:
 def _flat(observed: Mapping[str, Any], above: str = "", *, clocks: bool) -> dict[str, str]:
     """Flattens nested observations. The result has keys such as `n1 offset`."""
     flat: dict[str, str] = {}
+    if "carried" in observed:
+        observed = {_LINK_LABELS.get(name, name): value for name, value in observed.items()}
     for name, value in observed.items():
         if name in _ABOUT_THE_PROBE:
             continue

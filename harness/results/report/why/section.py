@@ -41,7 +41,11 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         else None,
         *(el("p", format_message(each), class_="hint") for each in found.lacks),
         _show_stacks(found),
-        join(heading("What it needs", "(by experiment)"), needs) if is_captured else None,
+        join(
+            heading("What it needs", "(the faults and settings without which the failure disappears)"), needs
+        )
+        if is_captured
+        else None,
         drawing.draw(found.life) if found.life else None,
         _tell(found, CAPTURED if is_captured else UNCAPTURED) if found.story else None,
         logs,

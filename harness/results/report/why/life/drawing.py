@@ -24,7 +24,7 @@ def draw(life: Life) -> Markup:
     shown = sum(each.tone != "reply" for each in life.boxes)
     hint = f"({shown} of {count(life.versions, 'write')}; a solid arrow leads to a write's successor"
     if any(each.dot for each in life.boxes):
-        hint += "; each has its dot, and the vector clock of the first record with it"
+        hint += "; each write shows its dot, and the key's vector clock when the write first appeared"
     return el(
         "div",
         heading(f"The versions of {life.key}", f"{hint})"),
@@ -138,9 +138,13 @@ def _draw_lanes(life: Life) -> Markup:
         el("text", node[-7:], x=f"{x:.1f}%", y=16, class_="primary" if node in life.primaries else None)
         for node, x in places.items()
     )
-    legend = "Time runs down, in seconds. Primary replicas are underlined. A shaded lane suffers a fault."
+    legend = "Time runs down, in seconds. Primary replicas are underlined. A lane is shaded while a fault affects its node."
     if life.followed:
-        legend += f" A thick lane has {life.followed} or a successor, and a dashed one has it only as a hint."
+        legend += (
+            f" It is thick while the node holds {life.followed} or a successor, and dashed if only as a hint."
+        )
+    if any(row.holds and row.holds[1:] for row in life.rows):
+        legend += " A + after a value means that it has siblings."
     head = el("div", el("time"), el("svg", *titles, width=LANE_WIDTH * len(places)), class_="moment head")
     return join(
         heading(f"What each replica held of {life.key}", ""),

@@ -67,7 +67,7 @@ def _explain_violation(trail: Trail, faults: Sequence[FaultSpan], kind: str, pla
         yield from find_weak_acknowledgement(trail)
         for each in own[::-1]:
             if isinstance(step := each.step, Counted) and each.record == own[-1].record:
-                said = f"It took {', '.join(step.primaries)} for the replicas of the key, and needed {step.needed}."
+                said = f"In its view, the primary replicas were {', '.join(step.primaries)}, and the quorum was {step.needed}."
                 yield Mistake([f"{describe_moment(trail, each)}. {said}"], each.place, "too few copies")
     elif kind == "unrepaired-read" and own:
         yield from describe_unrepaired(trail, own[-1])
