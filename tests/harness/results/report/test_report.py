@@ -212,7 +212,7 @@ def test_measured_anomalies_are_not_shown_as_witnesses() -> None:
     )
     page = rendered(run, sample_runs.results(measured, Verdict(checker="siblings", valid=Valid.VALID)))
     assert "witness" not in page.ids()
-    assert "measured" in page.ids()
+    assert "anomalies" in page.ids()
     assert lost.message in page.text
 
 
