@@ -19,7 +19,7 @@ committed.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import cached_property
 from itertools import accumulate, chain, pairwise
 from typing import Any, Literal, cast
@@ -67,9 +67,9 @@ class _Versions(msgspec.Struct, frozen=True):
     """The versions of a key. Maps each version to those that certainly followed it, to its writer, and to its readers."""
 
     key: Any
-    following: dict[Any, list[Any]]
+    following: dict[Any, tuple[Any, ...]]
     writers: dict[Any, int]
-    readers: dict[Any, list[int]]
+    readers: dict[Any, tuple[int, ...]]
     order: list[Any]
     """The elements of a list that reads showed, in order. Empty for a register."""
 
@@ -279,7 +279,6 @@ class Inference:
                 for t in ts:
                     self.graph.add(writers[version], t, read)
         after = defaultdict[Any, list[Any]](list)
-        self.graph.versions.append(_Versions(key, after, writers, readers, order or []))
         for old, new in following:
             if new not in writers:
                 continue
@@ -289,6 +288,7 @@ class Inference:
             missed = Dependency("rw", key, old, new)
             for t in readers.get(old, ()):
                 self.graph.add(t, writers[new], missed)
+        self.graph.versions.append(_Versions(key, _compact(after), writers, _compact(readers), order or []))
 
     def _pair_appends(self, order: list[Any], writers: dict[Any, int]) -> list[tuple[Any, Any]]:
         """Returns each version of a list with those that may directly follow it."""
@@ -468,6 +468,11 @@ class Inference:
 
     def _find(self, name: str, key: Any, shown: Iterable[int], message: str) -> None:
         self.findings.append(Finding(name, key, tuple(dict.fromkeys(shown)), message))
+
+
+def _compact(lists: Mapping[Any, list[Any]]) -> dict[Any, tuple[Any, ...]]:
+    """Short tuples take half the memory of lists."""
+    return {name: tuple(each) for name, each in lists.items()}
 
 
 def _group_readers(content: _Key, order: list[Any] | None) -> defaultdict[Any, list[int]]:

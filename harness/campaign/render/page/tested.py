@@ -161,5 +161,6 @@ def list_jobs(s: Summary) -> lists.List:
 
     rows, total = [*map(describe, jobs[:JOBS_MAX])], count(len(jobs), "job")
     title = f"The first {JOBS_MAX:,} of {total}" if len(jobs) > JOBS_MAX else f"All {total}"
+    title += f" ({len(s.unfinished):,} unfinished)" if s.unfinished else ""
     columns = {"verdict": "Verdict", "job": "Job", "seed": "Seed", "result": "Result", "seconds": "Duration"}
     return lists.List(title=title, lead="Failures come first.", columns=columns, rows=rows)
