@@ -187,5 +187,5 @@ def test_a_limit_counts_what_a_node_hides(tmp_path: Path, defect: str, limit: st
     file.write_text(file.read_text().replace("garbles", defect))
     with (tmp_path / "kv.py").open("a") as client:
         client.write("\n\nclass Store(sunder.Database):\n    data = '/data'\n")
-    result = case.judge(f"{COMPOSED} --client kv.py {CALM} --{limit}-max 60MB")
+    result = case.judge(f"{COMPOSED} --client kv.py {CALM} --set {limit}_max=60MB")
     assert [*select_obligations(result, "broken")] == [f"limit:{limit}"], result["message"]

@@ -67,7 +67,7 @@ def test_planted_bugs_checks_and_campaigns_need_no_proc(tmp_path: Path) -> None:
         "workloads: register\nnemeses: [kill]\nseeds: 2\ndefaults: {time: 3s, nemesis_interval: 500ms}\n"
     )
     run("campaign campaign.yaml", at=tmp_path)
-    assert "lockstep needs Linux" in run("doctor --world lockstep", at=tmp_path)
+    assert "lockstep needs Linux" in run("doctor --world lockstep", 255, at=tmp_path)
 
 
 def test_without_proc_a_living_process_never_seems_dead(monkeypatch: pytest.MonkeyPatch) -> None:
