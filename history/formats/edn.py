@@ -65,12 +65,13 @@ _TOKEN = re.compile(
   | \[(?P<numbers>{_NUMBER}(?:\ {_NUMBER})*+)\]
   | (?P<open>[\[({{]|\#{{|\#_|\^|\#(?!\#){_WORD})
   | (?P<close>[\])}}])
-  | "(?P<string>[^"\\]*+(?:\\.[^"\\]*+)*+)"
+  | \#?"(?P<string>[^"\\]*+(?:\\.[^"\\]*+)*+)"
   | \\(?P<char>u[0-9a-fA-F]{{4}}|[a-zA-Z]+|.)
     )""",
     re.VERBOSE | re.DOTALL,
 )
-"""Matches the next part of a text. `open` is a bracket, a tag, or the mark of a value to skip.
+"""Matches the next part of a text. `open` is a bracket, a tag, or the mark of a value to skip. Clojure prints a
+regular expression as `#"..."`, which is read as a string.
 
 Lists of thousands of numbers are common, so `numbers` matches a whole list.
 """

@@ -1,5 +1,6 @@
 """`sunder check`: judges saved histories again."""
 
+import shlex
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -141,7 +142,9 @@ def _show(
         return exits.OF[result.verdict]
     last = {"history": f"{path}; {more['took']}" if more["took"] else str(path)}
     if result.verdict is Valid.INVALID:
-        last["next"] = "`sunder report` draws this witness, and what happened around it"
+        last["next"] = (
+            f"`sunder report {shlex.quote(str(path))}` draws this witness, and what happened around it"
+        )
     console.print_result(replace(result, path=str(path) if path.is_dir() else None), last, verbose=verbose)
     return exits.OF[result.verdict]
 

@@ -74,7 +74,8 @@ def replay(
 
     RUN is a run folder, a capsule, a history or a schedule. Prints REPRODUCED (exit code 0) if an attempt shows the
     same anomaly again, else NOT REPRODUCED (1). In simulated time, it also says whether the history is equal, byte for
-    byte. A schedule file does not contain the original result, so the replay is judged like a new run.
+    byte. A schedule file does not contain the original result, so the replay is judged like a new run. So is a replay
+    that ends with an error, for example because the database does not start.
 
     \b
         sunder replay runs/latest
@@ -102,16 +103,20 @@ def replay(
     )
     result = replaying.reproduce(runner, times)
     last = {"report": shorten_path(result.folder / run_files.REPORT)} if result.folder else {}
+    # A replay that has broken down says nothing about the failure, so it must not look like a fix.
+    is_compared = bool(result.reproduced) or (
+        source.result is not None and result.verdict is not Valid.HARNESS_ERROR
+    )
     if as_json:
         screen.json(output.project(result, output.REPLAY))
     else:
-        if source.result is not None:
+        if is_compared:
             print_comparison(source, result)
-        if verbose or source.result is None:
+        if verbose or not is_compared:
             console.print_result(result, last, verbose=verbose)
         else:
             console.print_labelled(last)
-    if result.reproduced is None:
+    if not is_compared:
         return exits.OF[result.verdict]
     return exits.VALID if result.reproduced else exits.INVALID
 

@@ -110,3 +110,15 @@ def test_a_replay_quotes_what_it_found_and_names_what_is_gone(
     assert f"{now} of k1" in told
     assert f"no longer shown: {gone}/{gone}" in told
     assert "diverged of k1" not in told or now == "diverged"
+
+
+def test_a_replay_that_breaks_down_does_not_look_like_a_fix(
+    calm: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run, broken = (
+        execution.run,
+        {"verdict": Valid.HARNESS_ERROR, "message": "harness-error: n1 does not answer"},
+    )
+    monkeypatch.setattr(execution, "run", lambda *a, **k: msgspec.structs.replace(run(*a, **k), **broken))
+    told = printed(["replay", str(calm)], 255).out
+    assert "n1 does not answer" in told and "REPRODUCED" not in told
