@@ -41,7 +41,8 @@ EXACT_STATES_MAX = 2_000
 """The limit for the exact search that follows an approximate proof, and only improves its explanation."""
 
 LONG_CALLS = 10_000
-"""For an object with more calls than this, the limit grows in proportion."""
+"""For an object with more calls than this, the limit grows in proportion. The limit for a single event does not grow,
+because all its configurations are in memory at once."""
 
 patience: ContextVar[float] = ContextVar("patience", default=1.0)
 """A factor by which STATES_MAX is multiplied. The option `--time` raises this factor."""
@@ -204,6 +205,7 @@ class _Search:
         self._of = of
         self._approximation = approximation
         self._states_max = states_max
+        self._held_max = int(STATES_MAX * patience.get())
         self._visited = visited
         self._kinds: dict[Hashable, Kind] = {}
         self.configurations: set[Configuration] = {(of.initial, 0)}
@@ -295,9 +297,10 @@ class _Search:
             else:
                 todo.append((state, done, state))
                 tried.setdefault((state, done & answered, state), []).append(done)
+        todo_max = min(self._states_max - self._visited, self._held_max)
         for state, done, unnoticed in todo:
-            self._visited += 1
-            if self._visited > self._states_max:
+            if len(todo) > todo_max:
+                self._visited += todo_max + 1
                 return None
             for alike in self._writes.values():
                 for each in alike:
@@ -324,6 +327,7 @@ class _Search:
                         todo.append((new, taken, earlier))
                     elif (way := self._approximation.add(kept, taken)) is not None:
                         todo.append((new, way, earlier))
+        self._visited += len(todo)
         if not after:
             self._seen = frozenset(state for state, _, _ in tried)
         return self._choose(after) if self._unanswered and len(after) > 1 else after

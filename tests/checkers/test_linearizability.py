@@ -1,6 +1,7 @@
 """The linearizability of registers: long histories, complete witnesses, and the limits of the search."""
 
 import re
+import tracemalloc
 from random import Random
 
 import oracles
@@ -297,3 +298,26 @@ def test_the_approximations_agree_with_an_exact_search() -> None:
         verdicts.append(search(of).impossible is None)
         assert verdicts[-1] == bool(search_module.find_last_states(of, 10**6)), seed
     assert 30 < sum(verdicts) < 120
+
+
+def test_the_limit_of_the_search_grows_with_the_history(monkeypatch: pytest.MonkeyPatch) -> None:
+    of = register_of(long(2_000, clients=3, deletes=40, unanswered=0))
+    monkeypatch.setattr(search_module, "STATES_MAX", 1_000)
+    assert search(of).exhausted
+    monkeypatch.setattr(search_module, "LONG_CALLS", 100)
+    assert not search(of).exhausted
+
+
+def test_a_burst_of_writes_in_a_long_history_needs_little_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(search_module, "STATES_MAX", 2_000)
+    monkeypatch.setattr(search_module, "LONG_CALLS", 3)
+    calls = [Op(each, "invoke", "put", "x", each) for each in range(30)]
+    calls += [Op(30 + each, "invoke", "get", "x") for each in range(30)]
+    of = register_of([*calls, *(op.complete_as("ok", [at % 30]) for at, op in enumerate(calls))])
+    tracemalloc.start()
+    try:
+        assert search(of).exhausted
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 500 * 2_000

@@ -331,7 +331,15 @@ def test_the_model_may_reject_an_operation_that_failed() -> None:
     assert "nothing was tested" in result.message
 
 
-def test_an_approximate_search_names_only_results_that_were_possible() -> None:
+@pytest.mark.parametrize(
+    ("exact_states_max", "why"),
+    [(2_000, "but only 0 was possible"), (1, "which no order of the operations explains")],
+)
+def test_an_approximate_search_names_only_results_that_were_possible(
+    monkeypatch: pytest.MonkeyPatch, exact_states_max: int, why: str
+) -> None:
+    monkeypatch.setattr("sunder.checkers.search.EXACT_STATES_MAX", exact_states_max)
+
     def register(held: int, f: str, value: Any) -> Any:
         if f == "cas":
             return value[1] if held == value[0] else held, None
@@ -343,4 +351,4 @@ def test_an_approximate_search_names_only_results_that_were_possible() -> None:
     ]
     reads = completed(("read", None, 2), ("read", None, 0), ("read", None, 1))
     result = sunder.check([*unanswered, *reads], model=sunder.Model(0, register))
-    assert result.message.endswith("returned 1, but only 0 was possible")
+    assert result.message.endswith(f"returned 1, {why}")
