@@ -51,6 +51,7 @@ EXT4, BLOCKS = 0xEF53, 1 << 24
 INVENTED = "/dev/.proc"
 """The file that a program really opens when it asks for an invented one."""
 IN_USE = "a change to an open or linked file or folder beside a mount (work in a copy without mounts)"
+NOT_COPIED = "a change to a huge or unreadable file beside a mount (work in a copy without mounts)"
 
 Place = tuple[Key | None, str]
 """A folder, if it exists, and a name in it."""
@@ -175,7 +176,10 @@ class Files:
         key = _find_key(node, path, flags) if node.splits.parts else None
         if key and key in node.splits.parts and (is_of_name or not _find_key(node, f"{path}/.")):
             self._check_unused(thread, path, flags)
-            node.splits.replace(key, partial(self._metadata.notice_copy, node))
+            try:
+                node.splits.replace(key, partial(self._metadata.notice_copy, node))
+            except OSError as problem:
+                raise Missing(NOT_COPIED, problem.errno or errno.EIO) from None
 
     def _check_unused(self, thread: Thread, path: str, flags: int) -> None:
         """Records a gap if a copy of this path would leave a user of the original behind.

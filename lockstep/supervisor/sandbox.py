@@ -32,9 +32,8 @@ from sunder.lockstep.supervisor.linux import (
 )
 from sunder.lockstep.supervisor.procfs import FIXED
 from sunder.lockstep.supervisor.scheduler import Node
-from sunder.lockstep.supervisor.splits import Splits
+from sunder.lockstep.supervisor.splits import Splits, copy_with_holes
 from sunder.lockstep.supervisor.tracee import CONT, EXEC, OPTIONS, SEIZE, Tracer
-from sunder.machine.disk.journal import list_blocks
 from sunder.machine.syscalls import Call
 
 DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
@@ -188,7 +187,9 @@ class Sandbox:
             for source in _list_files(changes):
                 path = os.path.join(target, source.relative_to(changes))
                 if path not in given and self._copies.get(source) != _read_times(source):
-                    _copy_with_holes(source, folder / path.lstrip("/"))
+                    copy = folder / path.lstrip("/")
+                    copy.parent.mkdir(parents=True, exist_ok=True)
+                    copy_with_holes(source, copy)
 
     def start(self, node: Node, command: Command, streams: Mapping[int, int]) -> tuple[int, int | None]:
         """Returns the id of a new process that has just called exec. If it has ended instead, also returns its status.
@@ -350,16 +351,6 @@ def _list_files(folder: Path) -> Iterator[Path]:
 def _read_times(file: Path) -> tuple[int, int]:
     status = file.stat()
     return status.st_mtime_ns, status.st_ctime_ns
-
-
-def _copy_with_holes(source: Path, target: Path) -> None:
-    """Tests make sparse files that no disk could hold."""
-    target.parent.mkdir(parents=True, exist_ok=True)
-    with source.open("rb") as old, target.open("wb") as new:
-        for at, block in list_blocks(old.fileno()):
-            new.seek(at)
-            new.write(block)
-        new.truncate(source.stat().st_size)
 
 
 def _list_mounts_below(folder: str) -> list[str]:

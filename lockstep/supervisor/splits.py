@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from sunder.lockstep.supervisor import linux
+from sunder.machine.disk.journal import list_blocks
 from sunder.machine.syscalls import Call
 
 Key = tuple[int, int]
@@ -73,8 +74,9 @@ class Splits:
         return key in self._folders
 
     def replace(self, key: Key, notice: NoticeCopy) -> None:
-        """Replaces a part by a copy. Raises OSError."""
-        for folder, name in self.parts.pop(key):
+        """Replaces a part by a copy. Raises OSError if it cannot be copied, and then it stays a part."""
+        while self.parts[key]:
+            folder, name = self.parts[key][-1]
             part, copy = _name(folder, name), _name(folder, COPY)
             try:
                 self._copy(part, copy, notice)
@@ -82,6 +84,8 @@ class Splits:
                 copy.rename(part)  # this also removes the node's mount
             finally:
                 _remove(copy)
+            self.parts[key].pop()
+        del self.parts[key]
 
     def move(self, source: int, old: str, target: int, new: str, flags: int, notice: NoticeCopy) -> None:
         """Does what `renameat2` does, between two open folders on different parts. Raises OSError."""
@@ -98,8 +102,10 @@ class Splits:
             target.mkdir()
             for name in sorted(os.listdir(source)):
                 self._copy(source / name, target / name, notice)
-        elif stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
-            shutil.copyfile(source, target, follow_symlinks=False)
+        elif stat.S_ISREG(status.st_mode):
+            copy_with_holes(source, target)
+        elif stat.S_ISLNK(status.st_mode):
+            target.symlink_to(os.readlink(source))
         else:
             os.mknod(target, status.st_mode)
         shutil.copystat(source, target, follow_symlinks=False)
@@ -107,6 +113,15 @@ class Splits:
             # The copy belongs to the caller, who must keep the rights of a stranger.
             target.chmod(status.st_mode & ~stat.S_IRWXU | (status.st_mode & stat.S_IRWXO) << 6)
         notice((status.st_dev, status.st_ino), _read_key(target))
+
+
+def copy_with_holes(source: Path, target: Path) -> None:
+    """Copies the content of a file, and keeps its holes. Tests make sparse files that no disk could hold."""
+    with source.open("rb") as old, target.open("wb") as new:
+        for at, block in list_blocks(old.fileno()):
+            new.seek(at)
+            new.write(block)
+        new.truncate(source.stat().st_size)
 
 
 def _name(folder: int, name: str) -> Path:

@@ -93,6 +93,25 @@ def test_a_command_changes_a_project_with_mounts_inside_as_in_a_shell(tmp_path: 
 
 
 @pytest.mark.slow
+def test_a_sparse_file_beside_a_mount_keeps_its_holes(tmp_path: Path) -> None:
+    script = f"""
+        mkdir -p project/volume; cd project; mount -t tmpfs none volume; truncate -s 60M sparse
+        {SUNDER} exec --output ../kept sh -c 'echo end >>sparse; exit 1' || true
+    """
+    shell(script, tmp_path)
+    [kept] = (each.stat() for each in (tmp_path / "kept").rglob("sparse"))
+    assert kept.st_size == (60 << 20) + 4 and kept.st_blocks < 100
+
+
+@pytest.mark.slow
+@needs_root
+def test_a_file_beside_a_mount_that_cannot_be_copied_is_a_gap(tmp_path: Path) -> None:
+    shell("mkdir volume; echo >secret; chmod 600 secret; chown 4242 secret", tmp_path, "env")
+    _, said = shell(f"mount -t tmpfs none volume; {SUNDER} exec rm -f secret", tmp_path)
+    assert "rm asked for a change to a huge or unreadable file beside a mount" in said
+
+
+@pytest.mark.slow
 @needs_root
 def test_only_the_real_root_can_change_the_files_of_another_user(tmp_path: Path) -> None:
     script = f"mkdir -m 700 own; touch own/file; chown -R 4242:4242 own; {SUNDER} exec sh -c 'echo >own/file'"
