@@ -125,7 +125,7 @@ class SetFull(Checker):
             scope=scope,
         )
         if len(lost) > 1:
-            reason = f"{len(lost):,} of {plural.count(known, 'known element')} {'is' if len(lost) == 1 else 'are'} lost"
+            reason = f"{len(lost):,} of {plural.count(known, 'known element')} are lost"
             if uncertain := counts.never_read + counts.unanswered:
                 reason += f" ({uncertain:,} more are uncertain, because their add got no answer or no read followed)"
             return msgspec.structs.replace(verdict, reason=f"{reason}: {verdict.reason}")

@@ -57,6 +57,7 @@ class Pairs(list[tuple[Any, Any]]):
 SPACE = re.compile(r"(?:[\s,]++|;[^\n]*+)*+")
 _WORD = r'[^\s,;"(){}\[\]\\]++'
 _NUMBER = r"(?:0|-?[1-9]\d{0,17})"
+_QUOTED = r'[^"\\]*+(?:\\.[^"\\]*+)*+'
 _TOKEN = re.compile(
     rf"""{SPACE.pattern}(?:
     :(?P<keyword>{_WORD})
@@ -65,13 +66,14 @@ _TOKEN = re.compile(
   | \[(?P<numbers>{_NUMBER}(?:\ {_NUMBER})*+)\]
   | (?P<open>[\[({{]|\#{{|\#_|\^|\#(?!\#){_WORD})
   | (?P<close>[\])}}])
-  | \#?"(?P<string>[^"\\]*+(?:\\.[^"\\]*+)*+)"
+  | "(?P<string>{_QUOTED})"
+  | \#"(?P<pattern>{_QUOTED})"
   | \\(?P<char>u[0-9a-fA-F]{{4}}|[a-zA-Z]+|.)
     )""",
     re.VERBOSE | re.DOTALL,
 )
 """Matches the next part of a text. `open` is a bracket, a tag, or the mark of a value to skip. Clojure prints a
-regular expression as `#"..."`, which is read as a string.
+regular expression as `#"..."`, which is read as a string with all its backslashes.
 
 Lists of thousands of numbers are common, so `numbers` matches a whole list.
 """
@@ -226,6 +228,7 @@ _ATOMS: dict[str, Callable[[str], Any]] = {
     "keyword": Keyword,
     "number": int,
     "string": unescape_string,
+    "pattern": str,
     "numbers": lambda numbers: list(map(int, numbers.split())),
     "char": _char,
 }
@@ -252,7 +255,7 @@ def _word(text: str, at: int, word: str) -> Any:
     wrong(text, at, f"{word[:40]} is not a number")
 
 
-_STRING = r'"[^"\\]*+(?:\\.[^"\\]*+)*+"'
+_STRING = f'"{_QUOTED}"'
 
 
 def _match_collection(depth: int) -> str:

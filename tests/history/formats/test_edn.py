@@ -24,7 +24,7 @@ def one(text: str) -> Any:
     ("text", "value"),
     [
         ("nil", None),
-        ('#"a+"', "a+"),
+        (r'#"\d+\.a"', r"\d+\.a"),
         ("true", True),
         ("-12", -12),
         ("+3", 3),

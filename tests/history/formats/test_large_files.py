@@ -99,3 +99,11 @@ def test_lists_in_round_brackets_are_judged_like_vectors() -> None:
     history = parse_history(text.encode()).history
     assert history.client[0].value == [["append", 1, 5], ["r", 1, [5]]]
     assert len(history.columns.f) == 1
+
+
+def test_a_map_with_a_vector_as_a_key_is_no_transaction() -> None:
+    text = """
+        {:type :invoke, :process 0, :f :write, :value {:r 1 [1] 2}}
+        {:type :ok, :process 0, :f :write, :value {:r 1 [1] 2}}
+    """
+    assert parse_history(text.encode()).history.client[0].f == "put"
