@@ -25,7 +25,7 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.reproduce.executor import POLL_SECONDS, STOPPED, Build, NoAnswer, Task, Worker
 from sunder.harness.results import environment
-from sunder.harness.results.recording import correct_reports
+from sunder.harness.results.recording import correct_reports, list_spellings
 
 CONNECT_SECONDS, LIST_SECONDS = 10.0, 1.0
 
@@ -138,7 +138,7 @@ class RemoteWorker:
                 if future.done():  # do not poll `result`: a timeout during the transfer breaks later calls
                     answer, there, packed = future.result(timeout=STOP_SECONDS)
                     _unpack(packed, folder)
-                    correct_reports(folder, Path(there))
+                    correct_reports(folder, there)
                     return answer
                 time.sleep(POLL_SECONDS)
             future.cancel()
@@ -177,12 +177,12 @@ def _stop(name: str) -> None:
     _stopped.add(name)
 
 
-def _run(name: str, task: Task, build: Build, packed: bytes) -> tuple[Any, str, bytes]:
-    """Returns the answer, the path that the task's folder had here, and the files that the task has written."""
+def _run(name: str, task: Task, build: Build, packed: bytes) -> tuple[Any, list[str], bytes]:
+    """Returns the answer, the paths that the task's folder had here, and the files that the task has written."""
     worker: Worker = vars(_of_thread).setdefault("worker", Worker())
     with scratch.folder("jobs") as runs:
         (folder := runs.joinpath(*Path(task.folder).parts[-2:])).mkdir(parents=True)
         _unpack(packed, folder)
         before = _list_files(folder)
         answer = worker.run(replace(task, folder=str(folder)), build, lambda: name in _stopped)
-        return answer, str(folder), _pack(folder, before)
+        return answer, list_spellings(folder), _pack(folder, before)

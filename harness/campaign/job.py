@@ -34,7 +34,13 @@ from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.executor import NoAnswer, Task
 from sunder.harness.results import run_folder, unusual
-from sunder.harness.results.recording import Recording, correct_reports, create_folder, discard_folder
+from sunder.harness.results.recording import (
+    Recording,
+    correct_reports,
+    create_folder,
+    discard_folder,
+    list_spellings,
+)
 from sunder.harness.results.report import costs
 from sunder.harness.results.running import save_interrupted
 from sunder.harness.results.tally import make_tally, read_measured_agreement
@@ -199,7 +205,7 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         return None
     folder = create_folder(runs, saved.title, saved.seed or 0, datetime.now(UTC), latest=False)
     shutil.copytree(attempt, folder, dirs_exist_ok=True)
-    correct_reports(folder, attempt)
+    correct_reports(folder, list_spellings(attempt))
     return Sighting(
         configuration=job.configuration,
         settings=replace(job.settings, seed=saved.seed, world=saved.world),  # the job knows the user's paths

@@ -10,7 +10,7 @@ import shlex
 import shutil
 import sys
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -241,16 +241,22 @@ def point_latest(runs: Path, folder: Path) -> None:
     temporary.replace(latest)
 
 
-def correct_reports(folder: Path, before: Path) -> None:
-    """Replaces the former path of a run folder in its reports. They have it in the absolute or in the short form."""
+def list_spellings(folder: Path) -> list[str]:
+    """Returns the paths by which the reports of this process name a run folder, the longest first."""
+    return [str(folder.absolute()), shorten_path(folder.absolute())]
+
+
+def correct_reports(folder: Path, former: Sequence[str]) -> None:
+    """Replaces the former paths of a run folder in its reports. They come from `list_spellings`."""
 
     def write(path: str) -> bytes:
         return html.escape(shlex.quote(path)).encode()
 
-    here, absolute = write(shorten_path(folder)), before.absolute()
     for report in folder.rglob(run_files.REPORT):
-        page = report.read_bytes().replace(write(str(absolute)), here)
-        run_folder.write_file(report, page.replace(write(shorten_path(absolute)), here))
+        page = report.read_bytes()
+        for path in former:
+            page = page.replace(write(path), write(shorten_path(folder)))
+        run_folder.write_file(report, page)
 
 
 def discard_folder(folder: Path) -> None:

@@ -133,7 +133,7 @@ def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path
     del project.variables["PYTHONPATH"]  # the workers run from the checkout
     (project.folder / "store.yaml").write_text("presets: set\nseeds: 12\nshrink: 10s\ndefaults: {time: 3s}\n")
     project.name = "store-with-lww-wall-clock"
-    with machines(tmp_path / "dask") as cluster:
+    with machines(tmp_path / "dask", TMPDIR=str(tmp_path / "dask")) as cluster:
         first = cluster.worker(1, "--preload", SLOW_NETWORK)
         words = "store.yaml", "--plant", "lww-wall-clock", "--cluster", cluster.address
         running = project.start("campaign", *words)
@@ -144,6 +144,8 @@ def test_a_campaign_runs_on_a_dask_cluster_although_a_worker_dies(tmp_path: Path
     assert (sum(project.summary["jobs"].values()), project.summary["unfinished"]) == (12, [])
     bug = project.entries[0]
     assert bug["kind"] == "bug", "the cluster has shrunk nothing"
+    reports = [each.read_text() for each in project.results.rglob("report.html")]
+    assert reports and not any("sunder-jobs" in each for each in reports), "a path of a worker is left"
     assert "REPRODUCED" in project.sunder(*shlex.split(bug["command"])[1:], code=0).said
 
 
