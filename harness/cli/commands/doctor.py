@@ -7,7 +7,7 @@ import click
 
 from sunder.harness.cli.options import option
 from sunder.harness.common import exits, screen
-from sunder.harness.common.errors import MachineProblem
+from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config.configuration import must_exist
 from sunder.harness.config.objects import make_world
 from sunder.harness.config.project.database import read_defaults
@@ -38,14 +38,21 @@ def doctor(world: str | None, hosts: Path | None) -> int:
 
     @cache
     def examine(name: str) -> Diagnosis:
-        must_exist("world", name)
         show(name, found := make_world(Settings(world=name, hosts=hosts and str(hosts))).diagnose())
         return found
 
     for name in [] if world else ["sim", "docker", *(each for each in WORLDS if WORLDS[each].confirmed_in)]:
         examine(name)
     needed = world or ("ssh" if hosts else _find_usual_world())
-    if reason := examine(needed).explain_refusal():
+    must_exist("world", needed)
+    try:
+        reason = examine(needed).explain_refusal()
+    except UsageError as problem:
+        if world or hosts:
+            raise
+        screen.note(f"the world of sunder.yaml was not examined: {problem}")
+        return exits.VALID
+    if reason:
         raise MachineProblem(f"No test can run {WORLDS[needed].where} here: {reason}")
     return exits.VALID
 

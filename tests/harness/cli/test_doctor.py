@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import re
+from pathlib import Path
 
 import pytest
 from commands import printed, refused
 from containers import node_image
 from docker_nodes import docker_engine
 
-from sunder import Docker
+from sunder import Docker, Lockstep
 from sunder.harness.common.processes import unique_id
+from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
 
 
@@ -19,6 +21,22 @@ def test_one_world_can_be_selected() -> None:
     assert [line for line in told.splitlines() if "Faults in" in line] == ["Faults in sim"]
     assert "did you mean 'docker'?" in refused(["doctor", "--world", "dcker"])
     assert re.search(r"yes +.*kill", told)
+
+
+@pytest.mark.parametrize(
+    ("world", "reason"), [("ssh", "add --hosts FILE"), ("kubernetes", "`sunder run` tries")]
+)
+def test_a_project_is_not_refused_for_a_world_that_cannot_be_examined(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, world: str, reason: str
+) -> None:
+    for each in (Docker, Lockstep):
+        monkeypatch.setattr(each, "diagnose", lambda _: Diagnosis({}, ()))
+    monkeypatch.chdir(tmp_path)
+    Path("sunder.yaml").write_text(
+        f"{{name: db, client: client.py, command: db, port: 1, defaults: {{world: {world}}}}}"
+    )
+    assert reason in " ".join(printed(["doctor"]).err.split())
+    assert reason in refused(["doctor", "--world", world])
 
 
 @pytest.mark.docker
