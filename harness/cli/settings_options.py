@@ -12,9 +12,13 @@ from msgspec.structs import replace
 from sunder.harness.cli.options import load_named_plugins
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import SET, Option
-from sunder.harness.config.configuration import list_options
+from sunder.harness.config.configuration import FORMER_KEYS, list_options
 
 HELP_ALL = "--help-all"
+
+
+class _UnknownSetting(UsageError):
+    """`--set` names no setting. A plugin that is not loaded yet may still declare it."""
 
 
 class WithSettings(click.Command):
@@ -76,10 +80,13 @@ class WithSettings(click.Command):
         ctx.meta[HELP_ALL] = HELP_ALL in args
         args = ["--help" if each == HELP_ALL else each for each in args]
         try:
-            rest = super().parse_args(ctx, [*args])
-        except click.NoSuchOption:
+            return self._parse_settings(ctx, [*args])
+        except (click.NoSuchOption, _UnknownSetting):
             load_named_plugins(args)
-            rest = super().parse_args(ctx, args)
+            return self._parse_settings(ctx, args)
+
+    def _parse_settings(self, ctx: click.Context, args: list[str]) -> list[str]:
+        rest = super().parse_args(ctx, args)
         ctx.params |= self._read_assignments(ctx.params.pop("assignments", ()), ctx)
         return rest
 
@@ -89,8 +96,8 @@ class WithSettings(click.Command):
         found: dict[str, Any] = {key: None for key, each in settings.items() if not each.has_flag}
         for assignment in assignments:
             name, has_value, value = assignment.partition("=")
-            if (setting := list_options().get(name.replace("-", "_"))) is None:
-                raise refuse_unknown("setting", name, settings)
+            if (setting := list_options().get(FORMER_KEYS.get(name, name).replace("-", "_"))) is None:
+                raise _UnknownSetting(str(refuse_unknown("setting", name, settings)))
             if setting.key not in settings:
                 if any(f"--{setting.name}" in each.opts for each in self.params):
                     raise UsageError(

@@ -159,9 +159,10 @@ def uses_file_system(s: Settings) -> bool:
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
     known = {o.variable: o.key for o in list_options().values()}
+    former = {f"SUNDER_{old.upper()}": key for old, key in FORMER_KEYS.items()}
     found: dict[str, str] = {}
     for variable, value in environment.items():
-        if key := known.get(variable):
+        if key := known.get(variable) or former.get(variable):
             found[key] = value
         elif variable.startswith("SUNDER_") and variable.removeprefix("SUNDER_") not in OTHER_VARIABLES:
             raise refuse_unknown("variable", variable, known)

@@ -390,6 +390,35 @@ def test_a_flag_that_has_gone_names_its_replacement(words: str, advice: str) -> 
     assert advice in refused(words.split())
 
 
+def test_the_former_name_of_a_setting_works_in_a_command_and_a_variable(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    printed(["run", "--seed", "1", "--set", "weather=true"])
+    assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is True
+    monkeypatch.setenv("SUNDER_WEATHER", "false")
+    printed(["run", "--seed", "1"])
+    assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is False
+
+
+ZONED_WORLD = """
+import dataclasses, sunder
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class Cloud(sunder.RealWorld):
+    name = "cloud"
+    zone: str = sunder.option("where the nodes run", "a", has_flag=False)
+    def provide(self, *arguments): ...
+"""
+
+
+@pytest.mark.slow
+def test_a_campaign_accepts_the_setting_of_a_world_that_it_loads_late() -> None:
+    Path("cloud.py").write_text(ZONED_WORLD)
+    Path("campaign.yaml").write_text("{workloads: [cart], defaults: {world: cloud}}")
+    words = "campaign campaign.yaml --plugin cloud.py --set zone=b --dry-run"
+    done = subprocess.run([sys.executable, "-m", "sunder", *words.split()], capture_output=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
 def test_a_file_may_have_the_former_name_of_a_setting() -> None:
     Path("settings.yaml").write_text("weather: true")
     printed(["run", "--seed", "1", "--config", "settings.yaml"])
