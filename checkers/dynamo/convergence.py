@@ -527,7 +527,8 @@ def _lost_hints(
             else:
                 lost[id] = holders
         if lost:
-            fate = f"the hint is gone, but {target} has neither that value nor a newer one"
+            values = "that value nor a newer one" if len(lost) == 1 else "these values nor newer ones"
+            fate = f"the hint is gone, but {target} has neither {values}"
             found.append(_explain_hints("hint-lost", history, graph, quiet, target, lost, fate))
         if late:
             fate = f"it is still pending {bound_seconds:g} s after the heal"

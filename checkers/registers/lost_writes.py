@@ -375,7 +375,7 @@ def _explain_loss(graph: Graph, state: _FinalState, kind: str, id: Any, other: O
                 role = f"is back, although {id} had replaced it"
                 fate = f"the older value {left}, which it had replaced, is back"
             case "clobbered":
-                role = f"concurrent with {id}, and left at the end"
+                role = f"concurrent with {id}, and still there at the end"
                 fate = "it is gone: only concurrent values are left, and it should be their sibling"
                 if gone and (rival := _find_overwriter(graph, put, gone, state.first_fault)):
                     value = rival.invoke.value

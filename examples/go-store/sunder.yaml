@@ -2,14 +2,14 @@ name: kv
 build: make
 client: ./bin/client
 
-files: [bin/kv]
-command: bin/kv $DATA $PEERS
+files: [bin/kv]   # each node gets these
+command: bin/kv $DATA $PEERS   # its data folder, and all nodes
 port: 8000
 
 timing: {election: 500ms}   # the store's election timeout
 
 defaults:
-  world: lockstep
+  world: lockstep   # where the nodes run
   nemesis: [partition, kill, pause, power]
   dense: true   # short faults that overlap
   time: 10s

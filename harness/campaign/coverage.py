@@ -79,12 +79,12 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
 
 
 def _count_rare_settings(drawn: Settings, history: History) -> Iterator[tuple[str, int]]:
-    """Yields each rare setting that the job has, and how often it had an effect.
+    """Yields each rare setting that the job has, and 1 if it had an effect.
 
     Few jobs have these settings, and even then a setting may have no effect.
     """
     if drawn.crashed_start:
-        yield "a crash in the first start", sum(op.type == "ok" for op in history.first_crashes)
+        yield "a crash in the first start", int(any(op.type == "ok" for op in history.first_crashes))
     if drawn.large_values:
         yield "large values", int(bool(read_value_limit(history)))
 

@@ -246,7 +246,10 @@ def list_also(entry: Entry, s: Summary) -> list[str]:
 
 def describe(entry: Entry, s: Summary) -> str:
     """Says how often an entry has appeared, since when, and what it needs."""
-    said = f"in {count(len(entry.runs), 'run')}, {origin(entry)}" if entry.runs else origin(entry)
+    runs = count(len(entry.runs), "run")
+    if attempts := sum(isinstance(each.job, Sighting) for each in entry.runs):
+        runs += f" ({attempts:,} outside the jobs, to shrink or repeat a failure)"
+    said = f"in {runs}, {origin(entry)}" if entry.runs else origin(entry)
     return " ".join((f"{said[:1].upper()}{said[1:]}.", *explain(entry, s)))
 
 

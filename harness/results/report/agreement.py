@@ -58,7 +58,7 @@ def in_words(time: Agreement) -> str:
 def chart(time: Agreement) -> Markup:
     """Draws the time of each heal or round, and how the differences shrank after the slowest one."""
     return join(
-        heading("Convergence", f"replicas agreed {in_words(time)}"),
+        heading("Convergence", in_words(time)),
         _draw_times(time) if len(time.rounds) > 1 else None,
         _draw_curve(time),
     )
@@ -106,7 +106,7 @@ def _draw_curve(time: Agreement) -> Markup:
         return join(line, el("text", label, x=x(seconds), y=height - 3, text_anchor="middle"))
 
     steps = "".join(f"H{x(seconds)}V{y(differing)}" for seconds, differing in time.curve)
-    title = f"Replicas agreed {in_words(time)}"
+    title = f"Convergence: {in_words(time)}"
     return picture(
         WIDTH,
         HEIGHT,
@@ -124,7 +124,7 @@ def _draw_curve(time: Agreement) -> Markup:
         ),
         el(
             "text",
-            f"{time.unit} that differ between replicas",
+            f"{time.unit} that differ between replicas, over time",
             x=WIDTH // 2,
             y=BOTTOM + 18,
             text_anchor="middle",

@@ -77,7 +77,7 @@ def list_details(result: Result) -> list[Fact]:
                 ),
             ),
             ("disk", describe_file_system(history, result.verdict)),
-            ("down", costs.in_words(cost) if cost else ""),
+            ("outage", costs.in_words(cost) if cost else ""),
             ("agreed", agreement.in_words(time) if time else ""),
         ]
     )

@@ -2,10 +2,11 @@
 
 import re
 
-from sunder.harness.results.report.markup import Markup, el
+from sunder.harness.results.report.markup import Markup
 from sunder.harness.results.report.parts import format_message, labelled, titled_section
 
 TERMS = {
+    "after-heal": "The end of the name of a key that sunder first uses after the last heal.",
     "alarm": "A line in a node's log that reports a crash or a broken assumption, such as a panic.",
     "anomaly": "An answer or a state that contradicts a guarantee.",
     "attempt": "One repetition of a failing run, often with other random choices or with fewer faults.",
@@ -24,15 +25,18 @@ TERMS = {
     "entry": "One item in a campaign's list of failures: a bug, a symptom or a variant.",
     "event": "One record in the history of a run, such as the start or the end of an operation. Events are numbered in order.",
     "excuse": "A rule that says which errors a fault may cause in a correct database, and for how long.",
+    "experiment": "A replay without one of the faults or settings. It shows whether the failure needs that one.",
     "failpoint": "A function, file operation or log line at which sunder holds a node, and injects a fault.",
     "family": "A kind of fault, such as `partition` or `power`. `sunder docs faults` describes each.",
     "fingerprint": "The name of a failure without its keys, nodes and times, such as `linearizability/lost`.",
     "gap": "A feature of Linux that a program has asked for, and that lockstep lacks.",
     "harm": "What a fault does to a node, such as cutting it off. Excuses depend on the harm.",
     "heal": "The end of a fault: sunder restores the link, or restarts the node.",
+    "horizon": "The consistency horizon: a node claims that no difference between replicas is older than this.",
     "jitter": "Some messages are late and some syncs are slow, but all stay far below the timeouts.",
     "job": "One run of a campaign.",
     "lane": "In a picture, the column of one node. In the nemesis, a queue of faults that must not run at the same time.",
+    "late client": "A client, such as `late-1`, that works after the last heal. It proves that the database serves again.",
     "lockstep": "sunder runs unmodified programs one thread at a time, in simulated time, so that a run repeats exactly.",
     "mute": "Your note that a known bug shall not fail a campaign.",
     "needs": "The faults and settings without which a failure disappears. Experiments find them.",
@@ -68,6 +72,7 @@ _OTHER_FORMS = {
     "families": "family",
     "goals": "coverage goal",
     "healed": "heal",
+    "late-": "late client",
     "muted": "mute",
     "pinned": "pin",
     "planted": "planted bug",
@@ -78,15 +83,13 @@ _OTHER_FORMS = {
     "waived": "waive",
     "witnesses": "witness",
 }
-_MARKUP = re.compile(r"<pre\b.*?</pre>|<[^>]*>", re.DOTALL)
-"""Matches tags, and the logs of nodes, which use the same words in their own sense."""
+_MARKUP = re.compile(r'<pre class="block".*?</pre>|<ol class="log".*?</ol>|<[^>]*>', re.DOTALL)
+"""Matches tags, raw data and the logs of nodes, which use the same words in their own sense."""
 
 
 def render(*parts: Markup) -> Markup:
     """Returns a section that explains the terms that these parts of a page use."""
-    words = set(re.findall(r"[a-z-]+", _MARKUP.sub(" ", " ".join(parts)).lower()))
+    words = set(re.findall(r"[a-z][a-z-]*", _MARKUP.sub(" ", " ".join(parts)).lower()))
     used = TERMS.keys() & {*words, *(_OTHER_FORMS.get(word, word.removesuffix("s")) for word in words)}
     rows = labelled((term, format_message(TERMS[term])) for term in sorted(used))
-    return rows and titled_section(
-        "Terms", "", el("details", el("summary", "What sunder's own words mean"), rows, class_="fold")
-    )
+    return rows and titled_section("Terms", "What sunder's own words on this page mean.", rows)

@@ -95,7 +95,7 @@ def render(
     worst = shown[0] if shown and shown[0][0].fails and result.verdict is Valid.INVALID else None
     commands = [*steps]
     if command and all(each.command != command for each in steps):
-        commands.append(Step("Repeat the run", command))
+        commands.append(Step("Run the same test with the same seed", command))
     advice = _next_step(commands[0], history.header, environment) if commands else Markup()
     explained = Markup()
     if worst and not run.malformed:
@@ -313,6 +313,8 @@ def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) 
         "Drag to zoom in, double-click to zoom out. Click an operation or a fault for its details. "
         "The address of this page keeps the view, so that you can share it."
     )
+    if run.history.phases:
+        lead += " Clients called late work after the last heal, and readers make the final reads."
     if run.selected is not None:
         lead += (
             " This run is long, so single operations are shown only around anomalies and on their keys. "

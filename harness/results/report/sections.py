@@ -60,11 +60,14 @@ def witnesses(
         number, _, first = judged[0]
         total = len(judged) + sum({v.checker: v.more for _, v, _ in judged}.values())
         proof = el("div", *_prove(number, first, run, advice), class_="inside")
+        listed = (
+            el("span", f" ({len(judged) - 1:,} are listed)", class_="hint") if total > len(judged) else None
+        )
         witness = el(
             "section",
             el("h2", "Witness ", el("span", "what proves it", class_="hint")),
             el("div", proof, class_="anomaly", id=f"a{number}"),
-            el("h3", count(total - 1, "other anomaly", "other anomalies")) if judged[1:] else None,
+            el("h3", count(total - 1, "other anomaly", "other anomalies"), listed) if judged[1:] else None,
             _fold_anomalies(judged[1:], run),
             id="witness",
         )
@@ -313,7 +316,9 @@ def _fault_fact(fault: FaultSpan, name: str, value: str, why: str) -> Markup:
     if name == "Verified":
         verdict = "invalid" if fault.error else "valid" if fault.verified else "unknown"
         shown = el("span", icon(verdict), el("span", value), class_=f"state tone-{verdict}")
-    return join(shown, el("span", why, class_="under") if why else None)
+    return join(
+        shown, el("span", why, class_="under" if name == "Verified" else "under short") if why else None
+    )
 
 
 TONES = {Status.BROKEN: "invalid", Status.OPEN: "unknown", Status.WAIVED: "measured", Status.MET: "valid"}
@@ -325,7 +330,7 @@ def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Mark
     if not found:
         return Markup()
     lead = "The run had to prove all of this. If an obligation is open (undecided), the verdict is unknown."
-    if any(each.status is Status.BROKEN for each in found):
+    if {Status.BROKEN, Status.OPEN} <= {each.status for each in found}:
         lead = (
             "Undecided obligations are left out, because the failure may have kept the run from testing them."
         )
@@ -373,7 +378,7 @@ def evidence(verdicts: Sequence[Verdict]) -> Markup:
         for v in verdicts
         if v.evidence
     ]
-    return titled_section("Evidence", "What each checker has measured.", *folded) if folded else Markup()
+    return titled_section("Evidence", "The raw figures of each checker.", *folded) if folded else Markup()
 
 
 class _Dumper(yaml_text.DUMPER):
@@ -406,4 +411,7 @@ def setup(header: Header, environment: Mapping[str, Any]) -> Markup:
     ):  # these settings are for the built-in store, so leave them out unless they are used
         for part in ("config", "environment"):
             about[part] = {k: v for k, v in about.get(part, {}).items() if v or k not in OF_THE_STORE}
-    return titled_section("Setup", "", _render_yaml({name: value for name, value in about.items() if value}))
+    lead = "The raw settings of the run. `sunder run --help-all` explains those that you can change."
+    raw = _render_yaml({name: value for name, value in about.items() if value})
+    folded = el("details", el("summary", "Guarantees, settings and environment"), raw, class_="more")
+    return titled_section("Setup", format_message(lead), folded)

@@ -148,6 +148,7 @@ def test_a_failure_that_only_an_attempt_has_shown_is_an_entry_but_no_job() -> No
     ]
     assert summary.counts == {"invalid": 1}
     assert "Seen only on commit 1a2b" in text.markdown(summary)
+    assert text.describe(summary.entries[1], summary).startswith("In 1 run (1 outside the jobs, ")
 
 
 # Mutes and unknown jobs

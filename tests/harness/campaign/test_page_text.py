@@ -60,7 +60,9 @@ def test_a_green_campaign_that_is_slower_says_so_and_offers_its_slowest_job() ->
     top = read(find(s, "verdict"))
     assert s.worse and text.state(s) in top
     assert re.search("Repeat the slowest job.* --seed 6", top)
-    assert "Median convergence 4 s after 18 heals last campaign 1 s" in read(find(s, "figures"))
+    assert "Median convergence 4 s after 18 heals with something to repair last campaign 1 s" in read(
+        find(s, "figures")
+    )
     assert "clearly slower" in find(s, "trend")
 
 
@@ -171,3 +173,10 @@ def test_the_page_explains_the_terms_that_it_uses() -> None:
     failed = read(find(summarize_all([red("a", LOST), *calm()]), "terms"))
     assert "symptom What a failure looks like" in failed and "job One run of a campaign." in failed
     assert "symptom" not in read(find(summarize_all(calm()), "terms"))
+
+
+def test_the_page_names_a_planted_bug_and_explains_the_term() -> None:
+    s = summarize([red("a")], configurations={"a": Settings(planted_bug="lww-wall-clock")})
+    assert "planted bug lww-wall-clock" in read(find(s, "verdict"))
+    assert "planted bug A known bug" in read(find(s, "terms"))
+    assert "planted" not in read(find(summarize([red("a")]), "terms"))

@@ -88,7 +88,7 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
         "Decisive event": run.small and run.small.clue and format_message(run.small.clue),
         "Stack": run.small and _make_list([el("code", each.strip()) for each in run.small.stack]),
         "Options": None if entry.needs else ", ".join(map("=".join, run.job.conditions.options.items())),
-        "Also in its runs": _make_list([*_list_also(entry, s)]),
+        "Other anomalies": _make_list([*_list_also(entry, s)]),
         "Log": _render_rare_lines(entry),
         "Builds": _make_list([*map(join, trace.builds)]) if trace else None,
     }
@@ -101,7 +101,12 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
         _render_witness(entry, s),
         el("p", el("b", "Optional: " if entry.is_accepted else "Next: "), f"{purpose.capitalize()}."),
         command_box(command, purpose),
-        el("p", *_list_links(entry, s), el("code", entry.id, title="Its id"), class_="links"),
+        el(
+            "p",
+            *_list_links(entry, s),
+            el("code", f"id: {entry.id}", title="sunder bugs accepts this id"),
+            class_="links",
+        ),
         id=_make_anchor(entry),
         class_=f"anomaly bug tone-{tone}",
     )

@@ -24,7 +24,9 @@ RESUME = "run the same command with `--resume`"
 
 
 def render(s: Summary, progress: str) -> Markup:
-    about = [f"campaign {s.started.campaign}", format_time(s.started.at), name_commit(s.started)]
+    commit, planted = name_commit(s.started), {each.planted_bug for each in s.started.configurations.values()}
+    about = [f"campaign {s.started.campaign}", format_time(s.started.at), commit and f"commit {commit}"]
+    about += [f"planted bug {name}" for name in sorted(filter(None, planted))]
     about += [f"pull request against {s.started.base[:10]}"] if s.started.base else []
     warnings = (
         join(" ", el("span", format_message(each), class_="warning")) for each in text.list_warnings(s)
@@ -34,7 +36,7 @@ def render(s: Summary, progress: str) -> Markup:
         "Changes": _compare_with_base(s) if s.started.base else _compare_with_previous(s),
         "Jobs": _describe_jobs(s),
         "Self-test": self_test.summarize(s),
-        "Gaps": _list_other_gaps(s),
+        "Not proved": _list_other_gaps(s),
     }
     return make_section(
         s.verdict,

@@ -78,7 +78,7 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
     if tiles:
         yield el("dl", *map(draw, tiles), class_="tiles")
     if slowest and slowest.job.came_last:
-        yield el("p", format_message(f"After the slowest heal, {slowest.job.came_last}."), class_="hint")
+        yield el("p", format_message(f"In the longest convergence, {slowest.job.came_last}."), class_="hint")
 
 
 def _list_tiles(
@@ -94,7 +94,9 @@ def _list_tiles(
             yield Tile(title, f"{number:,}", note, Valid.INVALID if number else None)
     if time := figures.convergence:
         tone, heals = Valid.UNKNOWN if CONVERGENCE in worse else None, count(time.rounds, "heal")
-        yield Tile(MEDIAN, format_duration(time.median_seconds), f"after {heals}", tone)
+        yield Tile(
+            MEDIAN, format_duration(time.median_seconds), f"after {heals} with something to repair", tone
+        )
         # A heal without agreement is not a failure by itself: even in a valid job, the next fault may come before the
         # replicas agree.
         note = f"no agreement after {time.never:,} of {heals}" if time.never else "in the slowest job"

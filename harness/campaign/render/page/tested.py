@@ -33,8 +33,8 @@ CHART_WIDTH, CHART_MARGIN = 376, 6
 """Three charts fit beside each other, and one fits on a phone."""
 
 HISTOGRAMS = {
-    tally.ROUNDS: "by convergence time",
-    tally.MEMBERS: "by the time to catch up",
+    tally.ROUNDS: ("Heals", "by convergence time, in seconds"),
+    tally.MEMBERS: ("Members", "by the time to catch up, in seconds"),
 }
 
 
@@ -82,9 +82,9 @@ def _render_coverage(s: Summary) -> Iterator[Markup]:
         ("Did not run", count(s.not_run, "job") if s.not_run else ""),
         ("Workloads left out", ", ".join(started.omitted)),
         ("Waived", ", ".join(started.waived)),
-        *(("Not tested", each) for each in s.gaps),
+        *(("Not proved", each) for each in s.gaps),
         ("Repeated", f"{count(repeated, 'job')} ran twice and gave the same history." if repeated else ""),
-        ("Revision", started.revision or ""),
+        ("Commit", started.revision or ""),
     ]
     yield labelled((name, format_message(words)) for name, words in rows)
     for kind, counts in s.coverage.items():
@@ -95,7 +95,10 @@ def _render_goals(kind: str, counts: Counter[str]) -> Iterator[Markup]:
     order = counts.items() if kind == coverage.SETTING else counts.most_common()
     reached = [el("li", name, " ", el("b", f"{times:,}")) for name, times in order if times]
     never = [el("li", name, class_="never") for name, times in order if not times]
-    yield heading(coverage.KINDS[kind], "(how often each occurred)")
+    counts_jobs = kind in (coverage.SETTING, coverage.GOAL)
+    yield heading(
+        coverage.KINDS[kind], f"({'in how many jobs' if counts_jobs else 'how often'} each occurred)"
+    )
     yield _list_goals(reached)
     if never and kind == coverage.FAILPOINT:
         verb, which = ("was", "it") if len(never) == 1 else ("were", "them")
@@ -119,14 +122,14 @@ def _draw_times(s: Summary) -> Iterator[Markup]:
     """Yields histograms of the times of all rounds and members."""
     *usual, last = tally.BOUNDS_SECONDS
     buckets = {**{f"{seconds:g}": seconds for seconds in usual}, f">{usual[-1]}": last, "∞": None}
-    for (system, own), (kind, legend) in product(s.figures.items(), HISTOGRAMS.items()):
+    for (system, own), (kind, (title, legend)) in product(s.figures.items(), HISTOGRAMS.items()):
         bars = list[Bar]()
         for label, seconds in buckets.items():
             number = own.tally.get(name := tally.name_bucket(kind, seconds), 0)
             style, top = "lower" if seconds else "late", f"{number:,}" if number else ""
-            bars.append(Bar(f"{number:,} {name}", number, number, [label], style, top))
+            bars.append(Bar(f"{name.replace(kind, title)}: {number:,}", number, number, [label], style, top))
         if any(each.upper for each in bars):
-            yield draw_chart(f"{kind.capitalize()} of {system}", legend, bars, "{:,.0f}".format)
+            yield draw_chart(f"{title} of {system}", legend, bars, "{:,.0f}".format)
 
 
 def list_jobs(s: Summary) -> lists.List:

@@ -198,7 +198,7 @@ def list_campaigns(s: Summary) -> lists.List:
     columns = {"verdict": "Verdict", "campaign": "Campaign", "started": "Started (UTC)"}
     return lists.List(
         title="All campaigns",
-        lead="Select two campaigns to compare them.",
+        lead="Select two campaigns to compare them." if s.nights[1:] else "",
         columns=columns | {"commit": "Commit", "result": "Jobs"},
         rows=[*map(describe, reversed(s.nights))],
     )

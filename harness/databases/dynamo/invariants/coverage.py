@@ -1,6 +1,6 @@
 """Records which rare states the nodes of a run reached. These are coverage goals: a campaign lists those that it missed.
 
-Many bugs need two unusual things at once, such as a log merge during a membership change.
+Many bugs need two unusual things at once, such as a compaction during a membership change.
 """
 
 from collections.abc import Mapping
@@ -24,7 +24,7 @@ EVENTS: dict[type[invariants.Invariant], str] = {
     invariants.CopyDeleted: "a key that moved to another node",
     invariants.TombstoneRemoved: "a removed tombstone",
     invariants.ClockShortened: "a pruned vector clock",
-    invariants.DiskChecked: "a disk check",
+    invariants.DiskChecked: "a scrub of the disk",
     invariants.Recovered: "a start of a node",
 }
 """What the nodes report (store/invariants.py), in words."""
@@ -32,7 +32,7 @@ EVENTS: dict[type[invariants.Invariant], str] = {
 CONDITIONS = (
     "a membership change",
     "a bucket with its own settings",
-    "a log merge",
+    "a compaction",
     "a slow link",
     "a partition",
     "a wrong clock",

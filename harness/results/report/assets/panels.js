@@ -2,6 +2,7 @@
 
 const SVG = "http://www.w3.org/2000/svg";
 const ROWS_MAX = 180;
+const PHASES = { safety: "faults and load", final: "final reads" };
 const SIGNS = {
   ok: [["rect", { x: 1, y: 1.5, width: 16, height: 7, class: "fill-ok" }]],
   read: [["rect", { x: 1, y: 1.5, width: 16, height: 7, class: "fill-read" }]],
@@ -128,7 +129,8 @@ function axisPanel(run) {
       // Marks outside of the view are drawn hollow at its edge.
       const edge = (mark) => Math.min(Math.max(pen.x(mark.at), pen.left + 8), pen.right - 8);
       pen.clipped(() => {
-        for (const [name, from, to] of run.phases) {
+        for (const [phase, from, to] of run.phases) {
+          const name = PHASES[phase] ?? phase;
           const x = Math.max(pen.left, pen.x(from)), room = Math.min(pen.right, pen.x(to)) - x;
           pen.g.font = `10px ${pen.theme.sans}`;
           const wide = pen.g.measureText(name).width;

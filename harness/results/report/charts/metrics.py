@@ -40,14 +40,22 @@ class _Metric(NamedTuple):
 
 
 METRICS = (
-    _Metric("Consistency horizon", "s", "dynamo_consistency_horizon_seconds", max, 300),
+    _Metric(
+        "Consistency horizon (maximum age of a difference)",
+        "s",
+        "dynamo_consistency_horizon_seconds",
+        max,
+        300,
+    ),
     _Metric("Hints pending", "", "dynamo_hinted_handoff_pending", sum, 1_000),
-    _Metric("Slowest 1 % of requests", "s", 'dynamo_request_seconds{.*quantile="0.99"', max),
+    _Metric("Slowest 1 % of the last 4,096 requests", "s", 'dynamo_request_seconds{.*quantile="0.99"', max),
     _Metric("Quorum failures", "/s", "dynamo_quorum_failures_total", sum),
     _Metric("Read repairs", "/s", "dynamo_read_repairs_total", sum),
     _Metric("Most siblings of one key", "", "dynamo_siblings", max),
     _Metric("Anti-entropy traffic", "B/s", "dynamo_anti_entropy_exchange_bytes_total", sum),
-    _Metric("Anti-entropy lag", "s", "dynamo_anti_entropy_lag_seconds", max, 300),
+    _Metric(
+        "Anti-entropy lag (time since a full exchange)", "s", "dynamo_anti_entropy_lag_seconds", max, 300
+    ),
 )
 
 

@@ -16,7 +16,7 @@ POINTS_MAX = 1_200
 LATENCY_POINTS_MAX = 300
 OPERATIONS_A_POINT = 20
 
-OF_THE_STORE = {"dynamo_log_bytes": ("Size of the log", "B"), "dynamo_keys": ("Stored keys", "")}
+OF_THE_STORE = {"dynamo_log_bytes": ("Size of the data files", "B"), "dynamo_keys": ("Stored keys", "")}
 """The metrics of the built-in store that show its growth, each with a title and a unit."""
 
 Points = Sequence[tuple[int, float | None]]

@@ -77,6 +77,14 @@ def rendered(history: History, results: Result, logs: dict[str, str] | None = No
     return Page(render(history, results, logs or {}, title="run", command=COMMAND))
 
 
+def test_a_report_explains_its_own_terms_but_not_the_words_in_a_log(run: History) -> None:
+    logs = {node: text.replace("\n", " rotation\n") for node, text in sample_runs.logs(run).items()}
+    results = sample_runs.results(*sample_runs.verdicts(sample_runs.lost_write(run)))
+    page, _, terms = rendered(run, results, logs).text.partition("What sunder's own words")
+    assert "witness The few operations" in terms and "campaign" not in terms
+    assert "rotation" in page and "rotation" not in terms
+
+
 def test_the_content_security_policy_allows_only_the_pages_own_code(red: str) -> None:
     page = Page(red)
     policy = next(a["content"] for _, a in page.elements if a.get("http-equiv") == "Content-Security-Policy")
@@ -243,7 +251,7 @@ def test_only_lost_data_comes_before_members_that_differ(other: str, first: str)
 def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> None:
     time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
     result = sample_runs.results(broken("convergence", kind, evidence={"agreement": time}))
-    assert ("replicas agreed within" in rendered(parse(""), result).text) == (kind == "slow")
+    assert ("Convergence within" in rendered(parse(""), result).text) == (kind == "slow")
 
 
 @pytest.mark.parametrize(

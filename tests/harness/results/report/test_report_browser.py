@@ -204,7 +204,7 @@ def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page
         "void (navigator.clipboard.writeText = (text) => { window.copied = text; return Promise.resolve(); })"
     )
     page.get_by_text("Other commands").click()
-    page.get_by_role("button", name="Copy the command: Repeat the run").click()
+    page.get_by_role("button", name="Copy the command: Run the same test").click()
     page.get_by_text("Copied").wait_for()
     assert page.evaluate("window.copied") == COMMAND
 

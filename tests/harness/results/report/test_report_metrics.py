@@ -22,7 +22,7 @@ def test_the_horizon_of_a_run_is_the_largest_horizon_of_its_nodes() -> None:
     (chart,) = metrics.charts(
         [*samples_of("a", {h: 1}, {h: 5}, None), *samples_of("b", {h: 2}, {h: 3}, None)]
     )
-    assert (chart.title, chart.values) == ("Consistency horizon", [2, 5, None])
+    assert (chart.title, chart.values) == ("Consistency horizon (maximum age of a difference)", [2, 5, None])
     assert chart.at_us == [0, 500_000, 1_000_000]
 
 

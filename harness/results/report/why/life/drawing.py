@@ -22,7 +22,7 @@ LANE_WIDTH, MIDDLE = 64, 14
 def draw(life: Life) -> Markup:
     boxes = _shorten_clocks(life.boxes)
     shown = sum(each.tone != "reply" for each in life.boxes)
-    hint = f"({shown} of {count(life.versions, 'write')}; a solid arrow leads to a write's successor"
+    hint = f"({shown} of {count(life.versions, 'write')}; a solid arrow leads to a write's successor, and a dashed one to an answer"
     if any(each.dot for each in life.boxes):
         hint += "; each write shows its dot, and the key's vector clock when the write first appeared"
     return el(

@@ -53,7 +53,8 @@ def describe_moment(trail: Trail, moment: Moment) -> str:
 
 
 def describe_rest(trail: Trail, moment: Moment) -> str:
-    return f"After that, {trail.subject.name} was on {name_copies(trail.list_copies(moment.after))}."
+    copies = trail.list_copies(moment.after)
+    return f"After that, {trail.subject.name} was {'only ' if copies else ''}on {name_copies(copies)}."
 
 
 def name_copies(copies: dict[str, Any]) -> str:
