@@ -310,11 +310,12 @@ def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) 
     if not len(run.clients) and not run.aside:
         return titled_section("Timeline", "There are no operations to show.")
     lead = (
+        "Grey bands show when faults were active. "
         "Drag to zoom in, double-click to zoom out. Click an operation or a fault for its details. "
         "The address of this page keeps the view, so that you can share it."
     )
     if run.history.phases:
-        lead += " Clients called late work after the last heal, and readers make the final reads."
+        lead += " Clients with names such as “late-1” work after the last heal, and “reader” makes the final reads."
     if run.selected is not None:
         lead += (
             " This run is long, so single operations are shown only around anomalies and on their keys. "
