@@ -8,7 +8,8 @@ import shlex
 from collections import Counter
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from math import inf
+from itertools import pairwise
+from math import ceil, inf
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -50,6 +51,9 @@ from sunder.harness.results.report import lists
 from sunder.history.plural import count
 
 LISTED_MAX = 10
+
+BUDGET_GROWTH = 4
+"""If a budget was too short for one job, sunder suggests one that is this many times as long."""
 
 
 @click.command(
@@ -358,10 +362,24 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
         summary = running.conclude(state, why)
     budget.tell("")
     print_summary(summary)
-    if why := why or explain_rest(running):
-        words = ["sunder", *(each for each in arguments() if each != "--resume"), "--resume"]
-        screen.note(f"{why}: continue with `{shlex.join(words)}`")
+    words = [each for each in arguments() if each != "--resume"]
+    if not why and (why := explain_rest(running)) and not summary.jobs:
+        words = replace_budget(words, f"{ceil(BUDGET_GROWTH * budget.seconds / 60)}m")
+    if why:
+        screen.note(f"{why}: continue with `{shlex.join(['sunder', *words, '--resume'])}`")
     return summary.exit_code
+
+
+def replace_budget(words: Sequence[str], limit: str) -> list[str]:
+    """Returns a command line with another budget.
+
+    >>> replace_budget(["campaign", "--budget", "3s", "night.yaml", "--budget=5s"], "1m")
+    ['campaign', 'night.yaml', '--budget', '1m']
+    """
+    kept = (
+        word for before, word in pairwise(["", *words]) if "--budget" not in (before, word.partition("=")[0])
+    )
+    return [*kept, "--budget", limit]
 
 
 def explain_rest(running: Campaign) -> str:
@@ -370,7 +388,7 @@ def explain_rest(running: Campaign) -> str:
     if summary.started.doubt or not running.budget.end.has_passed():
         return ""
     if not summary.jobs:
-        return "the budget was too short for one job, so raise --budget"
+        return "the budget was too short for one job"
     if left and not running.plan.shares:  # otherwise, the budget is meant to end the jobs
         return f"the budget is spent, and {count(left, 'job')} did not run"
     if summary.red and (running.has_work or running.is_untraced):

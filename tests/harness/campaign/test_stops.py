@@ -58,7 +58,7 @@ def test_a_job_without_a_proof_counts_for_nothing_when_it_is_stopped(tmp_path: P
     assert "tested nothing: no job ran to its end" in finish(running, code=130).said
     said = project.campaign("--resume", "--budget", "3s", code=2).said
     assert "1 job to run" in said
-    assert "the budget was too short for one job" in said
+    assert "too short for one job: continue with `sunder campaign --workers 1 --budget 1m --resume`" in said
 
 
 def test_an_interrupted_campaign_is_not_green_and_resumes_only_with_its_options(tmp_path: Path) -> None:
