@@ -108,6 +108,10 @@ def find_run(path: Path) -> Path:
     """
     folder = path if path.is_dir() else path.parent
     if not path.exists():
+        if path.name == run_files.LATEST:
+            raise UsageError(
+                f"there is no {path}: make a run with `sunder run` first, or give the folder of another run"
+            )
         raise UsageError(f"there is no {path}: give the folder of a run, such as runs/{run_files.LATEST}")
     if not (folder / run_files.SETTINGS).is_file():
         inside = run_files.newest(folder) if path.is_dir() else None

@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from commands import ROOT, environment, printed
+from commands import ROOT, environment, printed, refused
 
 from sunder.harness.common import exits
 from sunder.lockstep import find_cache
@@ -148,3 +148,7 @@ def test_a_machine_without_a_temporary_folder_gets_one_sentence(monkeypatch: pyt
     monkeypatch.setattr("tempfile.tempdir", None)
     monkeypatch.setattr("tempfile._candidate_tempdir_list", lambda: [os.devnull])
     assert "set TMPDIR" in printed(["doctor", "--world", "lockstep"], exits.HARNESS_ERROR).err
+
+
+def test_before_the_first_run_the_latest_one_is_not_suggested(tmp_path: Path) -> None:
+    assert "make a run with `sunder run` first" in refused(["debug", str(tmp_path / "runs/latest")])
