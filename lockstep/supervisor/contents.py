@@ -52,7 +52,8 @@ class RegularFiles(OpenFile):
         flags, node = descriptor.flags | transfer.file_flags, thread.node
         if not flags & os.O_ACCMODE or descriptor.kind != stat.S_IFREG:
             return None
-        self._metadata.touch(node, descriptor.key)
+        if transfer.size:
+            self._metadata.touch(node, descriptor.key)
         if node.is_controller:
             return None
         content = transfer.gather(thread)

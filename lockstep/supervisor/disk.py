@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Generator, Iterable
 from contextlib import chdir, contextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
@@ -15,8 +16,10 @@ from sunder.history.capture import Event
 from sunder.lockstep.supervisor import losses
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.early_syncs import EarlySyncs
+from sunder.lockstep.supervisor.metadata import Metadata
 from sunder.lockstep.supervisor.output import name_path
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
+from sunder.lockstep.supervisor.splits import NoticeCopy
 from sunder.machine.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
 from sunder.machine.disk.faults import Faults
 from sunder.machine.disk.journal import PAGE_BYTES, File, Inode, list_blocks
@@ -34,6 +37,10 @@ class JournaledTree(Tree):
 
     _before: losses.Before | None = None
 
+    def __init__(self, notice_copy: NoticeCopy) -> None:
+        self._tell_copy = notice_copy
+        super().__init__()
+
     @contextmanager
     def recording_losses(self) -> Generator[list[losses.Change]]:
         """Surrounds a fault. Afterwards, the list has what it has changed."""
@@ -48,6 +55,9 @@ class JournaledTree(Tree):
     def _prepare_damage(self, file: File, offset: int, size: int) -> None:
         if self._before:
             self._before.save(file, offset, size)
+
+    def _notice_copy(self, original: os.stat_result, copy: os.stat_result) -> None:
+        self._tell_copy((original.st_dev, original.st_ino), (copy.st_dev, copy.st_ino))
 
     def find_inode(self, number: int) -> Inode | None:
         """Returns the file or folder with this number of the real file system, unless it has been deleted."""
@@ -89,9 +99,20 @@ class JournaledTree(Tree):
 
 
 class Disk:
-    """`folder` is the data directory, as the supervisor sees it, and `path` as the node does. Snapshots are kept beside it."""
+    """`folder` is the data directory, as the supervisor sees it, and `path` as the node does. Snapshots are kept beside it.
 
-    def __init__(self, scheduler: Scheduler, node: Node, folder: Path, path: str, sabotage: str = "") -> None:
+    Power losses and rollbacks replace files and folders by copies. These get the old numbers and times from `metadata`.
+    """
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        metadata: Metadata,
+        node: Node,
+        folder: Path,
+        path: str,
+        sabotage: str = "",
+    ) -> None:
         self._scheduler, self._node, self._folder, self._path = scheduler, node, folder, path
         self.device = folder.stat().st_dev
         self.faults = Faults()
@@ -100,7 +121,7 @@ class Disk:
         self._shadows = WeakKeyDictionary[File, dict[int, bytes]]()
         """For each file with a writable mapping, its blocks as the journal knows them."""
         with chdir(folder):
-            self.tree = JournaledTree()
+            self.tree = JournaledTree(partial(metadata.notice_copy, node))
         self._early = EarlySyncs(scheduler, self.tree, SABOTAGES[sabotage]) if sabotage else None
         self._control = Control(self, folder.parent)
         self._repeat(self.tree.expire_writes, WRITES_EXPIRE_S)

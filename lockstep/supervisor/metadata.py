@@ -15,7 +15,7 @@ import stat
 import struct
 from bisect import bisect_left
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from xxhash import xxh3_64_intdigest
 
@@ -73,9 +73,9 @@ class Metadata:
         self._known[node], self._first_numbers[node] = {}, 1 << 20
 
     def notice_copy(self, node: Node, old: Key, new: Key) -> None:
-        """Lets a copy take the place of a file, with its number and its times."""
-        known = self.find(node, old)
-        self._known[node][new] = known
+        """Gives a copy the number, the owner and the times that the original has now."""
+        if known := self._known.get(node, {}).get(old):
+            self._known[node][new] = replace(known, listing=None)
 
     def touch(self, node: Node, key: Key) -> None:
         """Notes a change of the content."""

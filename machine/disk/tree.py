@@ -47,6 +47,9 @@ LOG_ODDS = 8
 
 ROOT = 1
 
+NoticeCopy = Callable[[os.stat_result, os.stat_result], None]
+"""Gets the status of an original, and that of its copy."""
+
 
 class Tree:
     """Changes the real files, and remembers which names would survive a power loss.
@@ -300,7 +303,7 @@ class Tree:
         ):  # even ext4 loses the content if a sync has only just saved the rename
             lost.beyond_ext4.discard(RENAMED_CONTENT)
         os.mkdir(NEW)
-        _build(self.root, _open_folder(NEW, self.root))
+        _build(self.root, _open_folder(NEW, self.root), self._notice_copy)
         _clear(NEW)
         for entry in os.listdir(NEW):
             os.rename(f"{NEW}/{entry}", entry)
@@ -332,13 +335,13 @@ class Tree:
         """Copies all files to `copy`, including unsynced writes."""
         shutil.rmtree(copy, ignore_errors=True)
         copy.mkdir(parents=True)
-        _copy(self.root, _open_path(str(copy)))
+        _copy(self.root, _open_path(str(copy)), {}, self._notice_copy)
 
     def put_back(self, copy: Path | None) -> None:
         """Replaces all files with those in `copy`. Deletes all files if `copy` is None."""
         _clear()
         if copy is not None:
-            _copy(_open_path(str(copy)), self.root)
+            _copy(_open_path(str(copy)), self.root, {}, self._notice_copy)
         self._reload()
 
     def rot(self, flips: int, draws: Draws, *, unreadable: bool = False, invert: bool = False) -> list[str]:
@@ -405,6 +408,9 @@ class Tree:
 
     def _prepare_damage(self, file: File, offset: int, size: int) -> None:
         """A hook that runs before a fault changes these bytes in place. A subclass can save them here."""
+
+    def _notice_copy(self, original: os.stat_result, copy: os.stat_result) -> None:
+        """A hook that runs when a fault has copied a file or directory. A subclass can pass on what it knows about it."""
 
     def _files(self, *, live: bool) -> Iterator[tuple[str, File]]:
         folders = [("", self.root)]
@@ -542,13 +548,13 @@ def _link(file: Inode, name: str, folder: Folder) -> None:
     os.link(file.path, name, dst_dir_fd=folder.fd)
 
 
-def _build(folder: Folder, target: Folder) -> None:
+def _build(folder: Folder, target: Folder, notice: NoticeCopy) -> None:
     """Fills an empty directory with the durable names and files of the folder."""
     for name, inode in folder.durable.items():
         if isinstance(inode, Folder):
             os.mkdir(name, dir_fd=target.fd)
             made = _open_folder(name, target)
-            _build(inode, made)
+            _build(inode, made, notice)
             _copy_attributes(inode, made)
         elif os.fstat(inode.fd).st_nlink:  # a file without a name cannot be linked
             _link(inode, name, target)
@@ -556,27 +562,34 @@ def _build(folder: Folder, target: Folder) -> None:
             _copy_file(inode, name, target)
         else:
             _copy_special(inode, name, target)
+        notice(os.fstat(inode.fd), os.lstat(name, dir_fd=target.fd))
 
 
-def _copy(source: Folder, target: Folder, links: dict[int, File] | None = None) -> None:
+def _copy(source: Folder, target: Folder, links: dict[int, File], notice: NoticeCopy) -> None:
     """Copies everything in a directory, with its owners, permissions, times and attributes.
 
     `links` maps the inode number of each file with several names to its copy.
     """
-    links = {} if links is None else links
     for entry in os.scandir(source.fd):
         with _skipping_changed():
-            _copy_entry(entry.name, entry.stat(follow_symlinks=False), source, target, links)
+            status = entry.stat(follow_symlinks=False)
+            _copy_entry(entry.name, status, source, target, links, notice)
+            notice(status, os.lstat(entry.name, dir_fd=target.fd))
 
 
 def _copy_entry(
-    name: str, status: os.stat_result, source: Folder, target: Folder, links: dict[int, File]
+    name: str,
+    status: os.stat_result,
+    source: Folder,
+    target: Folder,
+    links: dict[int, File],
+    notice: NoticeCopy,
 ) -> None:
     if stat.S_ISDIR(status.st_mode):
         folder = _open_folder(name, source)
         os.mkdir(name, dir_fd=target.fd)
         made = _open_folder(name, target)
-        _copy(folder, made, links)
+        _copy(folder, made, links, notice)
         _copy_attributes(folder, made)
     elif status.st_ino in links:
         _link(links[status.st_ino], name, target)

@@ -264,6 +264,26 @@ def a_power_loss_keeps_a_write_that_syncs_itself_but_none_through_a_changed_mapp
     return os.read(os.open("/data/both", os.O_RDONLY), 4).decode()
 
 
+@scene
+def power_losses_and_rollbacks_keep_the_times_and_numbers_of_files(ask):
+    def describe():
+        found = map(os.lstat, ("/data/aged", "/data/aged/file", "/data/aged/link"))
+        return [(each.st_ino, each.st_mtime_ns, each.st_ctime_ns) for each in found]
+
+    os.mkdir("/data/aged")
+    os.close(os.open("/data/aged/file", os.O_CREAT))
+    os.symlink("file", "/data/aged/link")
+    os.sync()
+    before = describe()
+    ask_disk(ask, "lose-unsynced", written_back=False)
+    after_power_loss = describe()
+    ask_disk(ask, "snapshot")
+    time.sleep(1)
+    os.utime("/data/aged/file")
+    ask_disk(ask, "put-back")
+    return after_power_loss == before, describe() == before
+
+
 class Echo(socketserver.BaseRequestHandler):
     def handle(self):
         try:

@@ -103,6 +103,7 @@ def each_change_of_a_file_sets_its_change_time():
         (os.fchown, file, -1, -1),
         (os.link, "file", "link"),
         (os.unlink, "link"),
+        (os.write, file, b""),
     ]
     return [
         changes(*each)

@@ -127,6 +127,7 @@ def test_faults_look_to_a_program_as_they_do_in_linux(capfd: pytest.CaptureFixtu
         "each_descriptor_learns_of_a_failed_sync": ["EIO", "EIO", None, None],
         "a_power_loss_keeps_only_the_synced_part_of_a_mapping": "kept",
         "a_power_loss_keeps_a_write_that_syncs_itself_but_none_through_a_changed_mapping": "kept",
+        "power_losses_and_rollbacks_keep_the_times_and_numbers_of_files": [True, True],
     }
 
 

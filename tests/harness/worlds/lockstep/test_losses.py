@@ -17,7 +17,7 @@ def tree(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> JournaledTree:
     monkeypatch.chdir(tmp_path / "data")
     for name in "abc":
         Path(name).write_bytes(name.encode() * 3 * BLOCK)
-    (tree := JournaledTree()).snapshot(Path("../copy"))
+    (tree := JournaledTree(lambda *_: None)).snapshot(Path("../copy"))
     return tree
 
 
