@@ -55,7 +55,8 @@ class Pairs(list[tuple[Any, Any]]):
 
 
 SPACE = re.compile(r"(?:[\s,]++|;[^\n]*+)*+")
-_WORD = r'[^\s,;"(){}\[\]\\]++'
+_WORD = r'[^\s,;"(){}\[\]\\\x00]++'
+"""A crash may leave null bytes in a file, so they must not pass for a symbol."""
 _NUMBER = r"(?:0|-?[1-9]\d{0,17})"
 _QUOTED = r'[^"\\]*+(?:\\.[^"\\]*+)*+'
 _TOKEN = re.compile(

@@ -83,7 +83,9 @@ def test_usual_events_are_not_read_token_by_token(monkeypatch: pytest.MonkeyPatc
     assert len(calls) < 10
 
 
-@pytest.mark.parametrize("value", ["[[:r 1 nil)]", "[[:r 1x nil]]", "[{:a}]", f"[{'9' * 500}]", "[[:r 1]"])
+@pytest.mark.parametrize(
+    "value", ["[[:r 1 nil)]", "[[:r 1x nil]]", "[{:a}]", f"[{'9' * 500}]", "[[:r 1]", "[[:r 1 \0\0]]", "\0"]
+)
 def test_one_damaged_event_among_many_is_named_by_its_line(value: str) -> None:
     lines = transactions(1_000)
     lines[1_500] = f"{{:type :invoke, :process 1, :f :txn, :value {value}}}"
