@@ -5,8 +5,9 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Generator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field, replace
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +26,7 @@ from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
+from sunder.harness.config.objects import make_test
 from sunder.harness.judging import sources
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, series, variations
@@ -83,7 +85,7 @@ REMAINING = (
     "--ignore", "a failure that has nothing to do with the fix; may be repeated", "FINGERPRINT", multiple=True
 )
 @option("--budget", "time limit, with building", "DURATION", default="30m")
-@option("--resume", "continue the attempts of the last command; the builds must be unchanged")
+@option("--resume", "continue the attempts of the last command; leave it out if an image has changed")
 @with_workers
 @with_json
 def fixed(
@@ -274,6 +276,14 @@ def _find_repository(command: str) -> Repository:
     return Repository(root=root, build=command, folder=str(Path.cwd().relative_to(root)))
 
 
+def _hash_node_files(replay: inputs.Replay) -> list[str]:
+    """Returns a hash of each file that the nodes get, such as their program."""
+    with suppress(UsageError):  # the attempts report this problem
+        _, sent = plugins.watch_nodes(make_test(replay.settings))
+        return sorted(sha256(each).hexdigest() for each in sent)
+    return []
+
+
 @dataclass
 class Builds:
     """Turns the user's names of builds into series of attempts."""
@@ -336,10 +346,14 @@ class Builds:
             repeater.tell(f"repeating the failure on {name}")
             yield from repeater.repeat(build, own, ids)
 
-        if not build.variables:  # a compose file may need them
-            inputs.plan_replay(self.source, own, own.get("world"))
-        # Files and images can change and keep their names. So only the user knows that old attempts still count.
-        key = series.make_key(name, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
+        # A compose file may need the variables.
+        replay = None if build.variables else inputs.plan_replay(self.source, own, own.get("world"))
+        # The key notices most changes, but an image can change and keep its name. So only the user knows that old
+        # attempts still count.
+        content = self.repository.revision() if self.repository else replay and _hash_node_files(replay)
+        key = series.make_key(name, content, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
         saved = series.read_series(repeater.run, own.get("world", ""))
         earlier = [each for each in saved if self.resumes and each.startswith(key)]
+        if self.resumes and not earlier:
+            screen.note(f"{name} has changed, or has no saved attempts, so its attempts begin anew")
         return Series(name, make, repeater.run, earlier[-1] if earlier else f"{key}-{time.time_ns()}")

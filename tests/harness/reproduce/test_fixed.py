@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 from itertools import pairwise
@@ -236,6 +237,29 @@ def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, scri
     assert (ask(run, 0, *BUILDS, "--resume")["after"]["void"], made) == (0, [3])
     script(old="FF", new="FF")
     assert ask(run, 1, *BUILDS)["answer"] == "not fixed"
+
+
+@pytest.mark.parametrize(
+    "build", [["--build", "true"], []], ids=["in a repository", "in the files of the nodes"]
+)
+def test_attempts_are_not_resumed_after_a_change(
+    run: str, script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, build: list[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (program := Path("program")).write_text("mended")
+    commit = (
+        "git init -q && git add program && git -c user.name=B -c user.email=b@example.org commit -qm Begin"
+    )
+    subprocess.run(["sh", "-c", commit], check=True)
+    if not build:
+        monkeypatch.setattr(sunder.World, "list_node_files", lambda *_: [program.read_bytes()])
+    words = "--before", "V=old", *build
+    script(old="FF", new="..")
+    assert ask(run, 0, *words)["answer"] == "fixed"
+    script(old="FF", new="FF")
+    assert ask(run, 0, *words, "--resume")["answer"] == "fixed"
+    program.write_text("broken again")
+    assert ask(run, 1, *words, "--resume")["answer"] == "not fixed"
 
 
 def test_a_build_that_is_gone_is_known_by_its_saved_attempts(run: str, script: Script) -> None:
