@@ -58,7 +58,7 @@ SPACE = re.compile(r"(?:[\s,]++|;[^\n]*+)*+")
 _WORD = r'[^\s,;"(){}\[\]\\\x00]++'
 """A crash may leave null bytes in a file, so they must not pass for a symbol."""
 _NUMBER = r"(?:0|-?[1-9]\d{0,17})"
-_QUOTED = r'[^"\\]*+(?:\\.[^"\\]*+)*+'
+_IN_QUOTES = r'[^"\\]*+(?:\\.[^"\\]*+)*+'
 _TOKEN = re.compile(
     rf"""{SPACE.pattern}(?:
     :(?P<keyword>{_WORD})
@@ -67,8 +67,8 @@ _TOKEN = re.compile(
   | \[(?P<numbers>{_NUMBER}(?:\ {_NUMBER})*+)\]
   | (?P<open>[\[({{]|\#{{|\#_|\^|\#(?!\#){_WORD})
   | (?P<close>[\])}}])
-  | "(?P<string>{_QUOTED})"
-  | \#"(?P<pattern>{_QUOTED})"
+  | "(?P<string>{_IN_QUOTES})"
+  | \#"(?P<pattern>{_IN_QUOTES})"
   | \\(?P<char>u[0-9a-fA-F]{{4}}|[a-zA-Z]+|.)
     )""",
     re.VERBOSE | re.DOTALL,
@@ -256,7 +256,7 @@ def _word(text: str, at: int, word: str) -> Any:
     wrong(text, at, f"{word[:40]} is not a number")
 
 
-_STRING = f'"{_QUOTED}"'
+_STRING = f'"{_IN_QUOTES}"'
 
 
 def _match_collection(depth: int) -> str:

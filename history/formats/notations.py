@@ -417,7 +417,7 @@ def _name_locks(events: Events, clients: list[int]) -> None:
 def first_step(value: Any) -> str:
     """Returns the name of the first step if the value is a list of steps, such as `[[:r 1 nil]]`. Otherwise returns ""."""
     match value:
-        case [list([str(name), *_]), *_]:  # the items of a map may be tuples
+        case [[str(name), *_], *_] if not isinstance(value, Pairs):
             return name.removeprefix(":")
         case _:
             return ""
