@@ -85,7 +85,7 @@ def test_an_append_to_a_preallocated_log_keeps_no_rename(
     sync: str, code: int, verdict: str, tmp_path: Path
 ) -> None:
     shutil.copytree(Path(__file__).with_name("renaming_store"), tmp_path, dirs_exist_ok=True)
-    assert verdict in sunder(f"run --seed 1 --time 10s --option sync={sync}", tmp_path, code)
+    assert verdict in sunder(f"run --seed 1 --time 25s --option sync={sync}", tmp_path, code)
 
 
 @pytest.mark.nightly
