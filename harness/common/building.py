@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 
 from sunder.harness.common import progress
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.processes import child_environment
 
 OF_CHECKOUT = frozenset(
@@ -67,6 +67,9 @@ def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: Tr
             output.seek(0)
             last = output.read().decode(errors="replace").splitlines()[-OUTPUT_LINES:]
             said = f"the build command `{command}` ended with the status {build.returncode}, so nothing was tested"
+            if not os.access(folder, os.W_OK):
+                cure = advise_on_access(folder, "make it writable, or work in a copy")
+                said += f". This user cannot write to {folder}: {cure}"
             raise BuildFailed("\n".join([said, *last]))
 
 

@@ -132,6 +132,17 @@ def test_what_sudo_has_left_behind_is_named_with_the_cure(tmp_path: Path) -> Non
     assert code == exits.USAGE and "chown" not in said, "the folder above is really root's"
 
 
+@pytest.mark.slow
+def test_a_build_that_fails_in_a_read_only_project_is_named_with_the_cure(tmp_path: Path) -> None:
+    shutil.copytree(ROOT / "tests/harness/campaign/tiny_c", tmp_path / "project")
+    script = f"""
+        touch project/defects; mount --bind project project; mount -o remount,bind,ro project
+        cd project; {SUNDER} run --runs ../runs
+    """
+    code, said = shell(script, tmp_path)
+    assert code == exits.USAGE and said.rstrip().endswith("project: make it writable, or work in a copy")
+
+
 def test_without_a_home_the_cache_is_a_private_temporary_folder(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
