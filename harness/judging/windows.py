@@ -130,6 +130,7 @@ class WindowJudge:
         self._by_key: dict[Any, _Window] = {}
         self._running: dict[Process, tuple[_Window, list[Op]]] = {}
         self._due: set[int] = set()
+        """The windows that are judged as soon as none of their operations is running."""
         self._phases: list[Op] = []
         self._after_heal: list[Op] | None = None
         self._companions: dict[str, Sequence[Op]] = {}
@@ -150,9 +151,6 @@ class WindowJudge:
         """Reads further events, and judges the windows that are complete. Returns False at the current end of the file."""
         events = self._stream.read()
         self._add(events)
-        for number in sorted(self._due):
-            if not self._open[number].running:
-                self._judge(self._open[number])
         if self._changed and len(self._stream) >= self._watch_index:
             self._watch()
         return bool(events)
@@ -250,7 +248,7 @@ class WindowJudge:
                 window.events.append(event)
                 if not stack:
                     del running[process]
-                    window.running -= 1
+                    self._leave_window(window)
                 if process.__class__ is int or not is_auditor(process):
                     if stack:
                         sample.add_nested_event(event, outer)
@@ -273,16 +271,21 @@ class WindowJudge:
         number = _find_window(invocation)
         if number not in self._windows:
             self._windows[number] = _Window(number)
-            self._due |= {each for each in self._open if NO_WINDOW < each <= number - BEHIND_MAX}
+            self._judge_up_to(number - BEHIND_MAX)
         window = self._open[number] = self._windows[number]
         if invocation.f != "txn":
             self._by_key[invocation.key] = window
         return window
 
+    def _leave_window(self, window: _Window) -> None:
+        window.running -= 1
+        if not window.running and window.number in self._due:
+            self._judge(window)
+
     def _add_harness_event(self, event: Op) -> None:
         if event.f == AUDITED and event.process == PROBE:
             if isinstance(event.value, int):
-                self._due |= {each for each in self._open if NO_WINDOW < each <= event.value}
+                self._judge_up_to(event.value)
             return
         self._sample.add_harness_event(event)
         if event.f == "phase":
@@ -316,6 +319,17 @@ class WindowJudge:
         return [event for number in numbers for event in self._fetch(self._windows[number])]
 
     # Judging one window
+
+    def _judge_up_to(self, last: int) -> None:
+        """Judges the open windows up to this number. Those with running operations become due.
+
+        Only events decide when a window is judged. So the result does not depend on how many are read at once.
+        """
+        for number in sorted(each for each in self._open if NO_WINDOW < each <= last):
+            if self._open[number].running:
+                self._due.add(number)
+            else:
+                self._judge(self._open[number])
 
     @without_gc()
     def _judge(self, window: _Window) -> None:

@@ -109,6 +109,15 @@ def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> N
     assert len({each for each in outcomes if each[1] != "unknown"}) == 10  # five checkers say both
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_the_verdict_does_not_depend_on_how_much_is_read_at_once(tmp_path: Path, seed: int) -> None:
+    """A run reads its history while it grows, and `check` reads it later. Both must print the same counts."""
+    in_blocks, in_one_piece = tmp_path / "history.jsonl.gz", tmp_path / "history.jsonl"
+    window_histories.Run(seed, in_blocks).write()
+    in_one_piece.write_bytes(read_text(in_blocks))
+    assert sunder.check(in_blocks).checks == sunder.check(in_one_piece).checks
+
+
 @pytest.mark.nightly
 def test_a_correct_register_is_valid_at_the_highest_rate_and_its_old_keys_are_read_again(
     monkeypatch: pytest.MonkeyPatch,
