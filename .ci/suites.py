@@ -196,6 +196,8 @@ def main() -> int:
         "--cpu-max", type=float, default=120, metavar="SECONDS", help="for one test in lockstep"
     )
     options = parser.parse_intermixed_args()
+    if any(each.is_relative_to("/var/tmp") for each in (HERE, options.folder.resolve())):
+        parser.error("the tests get an empty /var/tmp: keep the checkout and the folder elsewhere")
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         compared = list(pool.map(partial(compare, options=options), options.suites))
     outcomes = sum((each for each, _ in compared), Counter[str]())
