@@ -411,7 +411,7 @@ def setup(header: Header, environment: Mapping[str, Any]) -> Markup:
     ):  # these settings are for the built-in store, so leave them out unless they are used
         for part in ("config", "environment"):
             about[part] = {k: v for k, v in about.get(part, {}).items() if v or k not in OF_THE_STORE}
-    lead = "The raw settings of the run. `sunder run --help-all` explains those that you can change."
+    lead = "The raw settings of the run. `sunder docs commands` explains those that you can change."
     raw = _render_yaml({name: value for name, value in about.items() if value})
     folded = el("details", el("summary", "Guarantees, settings and environment"), raw, class_="more")
     return titled_section("Setup", format_message(lead), folded)
