@@ -18,6 +18,9 @@ With many timeouts, there are still too many ways to choose the unanswered calls
 
 An order that a strict search finds is valid. If a lenient search finds none, there is none. The width grows until one of
 them decides.
+
+If calls that are used twice lead to ever new states, as pushes on a stack do, a lenient search never ends. So it is
+abandoned as soon as one event costs it much more than any event has cost a strict search.
 """
 
 from __future__ import annotations
@@ -43,6 +46,12 @@ EXACT_STATES_MAX = 2_000
 LONG_CALLS = 10_000
 """For an object with more calls than this, the limit grows in proportion. The limit for a single event does not grow,
 because all its configurations are in memory at once."""
+
+LENIENT_HELD_MIN = 500
+"""For one event, a lenient search may visit this many configurations."""
+
+LENIENT_HELD_FACTOR = 16
+"""A lenient search may also visit this many times what a strict search has needed for its hardest event."""
 
 patience: ContextVar[float] = ContextVar("patience", default=1.0)
 """A factor by which STATES_MAX is multiplied. The option `--time` raises this factor."""
@@ -110,17 +119,21 @@ def search(of: Object, states_max: int | None = None) -> Result:
     """Searches for an order of the object's calls. Visits at most `states_max` configurations."""
     limit = int(STATES_MAX * patience.get() * max(1, len(of.calls) / LONG_CALLS))
     limit = limit if states_max is None else min(states_max, limit)
+    held_max = int(STATES_MAX * patience.get())
+    lenient_held_max = LENIENT_HELD_MIN
     approximations, visited = _list_approximations(), 0
     while True:
         approximation = next(approximations)
-        found = _Search(of, approximation, limit, visited).run()
-        if (
-            found.exhausted
-            or approximation.is_exact
-            or (approximation.kind == "strict" and not found.impossible)
-        ):
+        is_strict = approximation.kind == "strict"
+        attempt = _Search(of, approximation, limit, visited, held_max if is_strict else lenient_held_max)
+        found = attempt.run()
+        if is_strict:
+            if approximation.is_exact or not found.impossible:
+                return found
+            lenient_held_max = min(max(lenient_held_max, LENIENT_HELD_FACTOR * attempt.held), held_max)
+        elif approximation.is_exact and not found.exhausted:
             return found
-        if approximation.kind == "lenient" and found.impossible:
+        elif found.impossible:
             # The proof holds, but an earlier call may be impossible too, and there may be fewer states.
             exact = _prepare_exact(of, EXACT_STATES_MAX).run()
             best = found._replace(states=frozenset()) if exact.exhausted else exact
@@ -135,7 +148,7 @@ def find_last_states(of: Object, states_max: int) -> set[Any]:
 
 
 def _prepare_exact(of: Object, states_max: int) -> _Search:
-    return _Search(of, _Approximation("strict", width=NEVER), states_max, visited=0)
+    return _Search(of, _Approximation("strict", width=NEVER), states_max, visited=0, held_max=states_max)
 
 
 class Kind(dict[Any, Sequence[Any]]):
@@ -201,11 +214,15 @@ def _list_approximations() -> Iterator[_Approximation]:
 
 
 class _Search:
-    def __init__(self, of: Object, approximation: _Approximation, states_max: int, visited: int) -> None:
+    def __init__(
+        self, of: Object, approximation: _Approximation, states_max: int, visited: int, held_max: int
+    ) -> None:
         self._of = of
         self._approximation = approximation
         self._states_max = states_max
-        self._held_max = int(STATES_MAX * patience.get())
+        self._held_max = held_max
+        self.held = 0
+        """The most configurations that one event has visited. They are all in memory at once."""
         self._visited = visited
         self._kinds: dict[Hashable, Kind] = {}
         self.configurations: set[Configuration] = {(of.initial, 0)}
@@ -328,6 +345,7 @@ class _Search:
                     elif (way := self._approximation.add(kept, taken)) is not None:
                         todo.append((new, way, earlier))
         self._visited += len(todo)
+        self.held = max(self.held, len(todo))
         if not after:
             self._seen = frozenset(state for state, _, _ in tried)
         return self._choose(after) if self._unanswered and len(after) > 1 else after

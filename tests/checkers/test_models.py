@@ -242,6 +242,19 @@ def test_many_unanswered_operations_do_not_hide_an_anomaly() -> None:
     assert result.verdict is Valid.INVALID
 
 
+def test_unanswered_calls_that_lead_to_ever_new_states_do_not_hide_an_anomaly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """There are two ways to add 5. An approximation that merges them can add it again and again."""
+    monkeypatch.setattr("sunder.checkers.search.STATES_MAX", 20_000)
+    unanswered = [{"process": n, "type": "invoke", "f": "add", "value": n} for n in range(1, 6)]
+    result = sunder.check(
+        [*unanswered, *completed(("read", None, -1))],
+        model=sunder.Model(0, lambda sum, f, value: (sum + value, None) if f == "add" else (sum, sum)),
+    )
+    assert result.verdict is Valid.INVALID
+
+
 def test_the_time_limit_is_no_mistake_of_the_model(monkeypatch: pytest.MonkeyPatch) -> None:
     """Anomalies that were found before the time limit stay in the verdict."""
 
