@@ -114,7 +114,7 @@ def _judge_all(
             if result.exhausted:
                 exhausted = True
                 undecided.append(
-                    f"key {key}: the search for an order reached its limit of {result.visited - 1:,} states; "
+                    f"key {key}: the search for an order reached its limit after {result.visited - 1:,} states; "
                     "to search longer, run `sunder check` with a higher --time"
                 )
                 if states_max is not None:

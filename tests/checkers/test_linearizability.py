@@ -113,7 +113,7 @@ def test_a_search_that_reaches_its_limit_names_the_option_that_raises_it(
     verdict = Linearizability().check(history)
     assert verdict.valid is Valid.UNKNOWN
     assert verdict.reason == (
-        "key x: the search for an order reached its limit of 1,000 states; to search longer, run `sunder check` with a higher --time"
+        "key x: the search for an order reached its limit after 1,000 states; to search longer, run `sunder check` with a higher --time"
     )
     with ResourceLimits(seconds=60_000).history():
         assert Linearizability().check(history).valid is Valid.VALID
