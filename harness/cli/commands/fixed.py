@@ -85,7 +85,7 @@ REMAINING = (
     "--ignore", "a failure that has nothing to do with the fix; may be repeated", "FINGERPRINT", multiple=True
 )
 @option("--budget", "time limit, with building", "DURATION", default="30m")
-@option("--resume", "continue the attempts of the last command; leave it out if an image has changed")
+@option("--resume", "continue the attempts of the last command; the builds must be unchanged")
 @with_workers
 @with_json
 def fixed(
@@ -348,9 +348,9 @@ class Builds:
 
         # A compose file may need the variables.
         replay = None if build.variables else inputs.plan_replay(self.source, own, own.get("world"))
-        # The key notices most changes, but an image can change and keep its name. So only the user knows that old
-        # attempts still count.
-        content = self.repository.revision() if self.repository else replay and _hash_node_files(replay)
+        # The key notices many changes, but none inside an image, a folder or an untracked file. So only the user knows
+        # that old attempts still count.
+        content = (self.repository and self.repository.revision()) or (replay and _hash_node_files(replay))
         key = series.make_key(name, content, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
         saved = series.read_series(repeater.run, own.get("world", ""))
         earlier = [each for each in saved if self.resumes and each.startswith(key)]
