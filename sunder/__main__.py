@@ -1,10 +1,11 @@
 """The command `sunder`, also as `python -m sunder`."""
 
-import gc
 import os
 import signal
 import sys
 from typing import Any
+
+from sunder.harness.common import startup
 
 
 def _interrupt(_number: int, _frame: Any) -> None:
@@ -32,7 +33,7 @@ def _open_closed_streams() -> None:
 def main() -> None:
     """Loads and runs the command. Before and after the command, Ctrl-C ends the process without a traceback."""
     _open_closed_streams()
-    gc.set_threshold(20_000)  # with Python's default, collections take a fifth of the time of the imports
+    startup.begin()
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from sunder.harness.cli.main import main as run

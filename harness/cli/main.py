@@ -12,7 +12,7 @@ from typing import NoReturn, cast
 import click
 
 from sunder.harness.cli.options import load_named_plugins, with_plugins
-from sunder.harness.common import exits, processes, screen
+from sunder.harness.common import exits, processes, screen, startup
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import MachineProblem, UsageError, explain_file_error, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
@@ -49,6 +49,9 @@ RENAMED = {
     ("sunder new", "--into"): "--output DIRECTORY",
 }
 """Flags of earlier versions, each with its replacement."""
+
+GARBAGE_OBJECTS = 20_000
+"""How many new objects start a garbage collection in a command."""
 
 
 class Commands(click.Group):
@@ -90,7 +93,9 @@ class Commands(click.Group):
             load_named_plugins(args)
             if args[0] not in COMMANDS:
                 raise refuse_unknown("command", args[0], COMMANDS)
-        return super().resolve_command(ctx, args)
+        found = super().resolve_command(ctx, args)
+        startup.finish(GARBAGE_OBJECTS)
+        return found
 
 
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}

@@ -6,7 +6,6 @@ If the process dies or hangs, only its task is affected.
 
 from __future__ import annotations
 
-import gc
 import os
 import pkgutil
 import signal
@@ -21,7 +20,7 @@ from typing import Any, ClassVar, Literal, Protocol, TypeVar
 
 import msgspec
 
-from sunder.harness.common import processes
+from sunder.harness.common import processes, startup
 from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.common.cpu_clock import CpuClock
 from sunder.harness.common.errors import UsageError
@@ -155,7 +154,7 @@ class Worker:
         if build.planted_bug is not None:
             variant = self._stack.enter_context(apply.copy_with_bug(PLANTED_BUGS[build.planted_bug]))
             environment = variant.environment(environment)
-        child, self._build = Child(__name__, environment, build.folder), build
+        child, self._build = Child("sunder.harness.reproduce.worker", environment, build.folder), build
         self._stack.callback(child.close)
         return child
 
@@ -306,13 +305,14 @@ def _answer(request: _Request) -> Any:
 
 
 def _prepare() -> Callable[[_Request], Any]:
+    startup.finish(GARBAGE_OBJECTS)
     apply.current()  # raises an error if this process has not imported the planted bug
     plugins.load_all()
-    gc.set_threshold(GARBAGE_OBJECTS)
     return _answer
 
 
-if __name__ == "__main__":
+def serve() -> None:
+    """Answers the requests of the parent process. worker.py calls this."""
     processes.exit_with_parent()
     try:
         with suppress(KeyboardInterrupt), processes.interruptible():
