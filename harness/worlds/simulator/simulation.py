@@ -60,6 +60,9 @@ arrive."""
 INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGALRM)
 """The signals that end a run: from the user, from another program, from a closed terminal, and from a time limit."""
 
+PARTIAL_COLLECTIONS_MAX = 10
+"""After this many garbage collections of the young generations, the next one is full. Python has the same default."""
+
 
 @cache
 def _freeze_once() -> None:
@@ -72,12 +75,14 @@ def _no_garbage_collection() -> Generator[None]:
     """Turns garbage collection off during a run, because its timing would depend on earlier runs.
 
     Collects garbage before some of the runs instead. This is rarely needed, because a run leaves only a few hundred
-    objects. To make it fast, objects from before the first run are skipped (`gc.freeze`).
+    objects. To make it fast, objects from before the first run are skipped (`gc.freeze`), and most collections skip
+    the oldest generation.
     """
     with without_gc():
         _freeze_once()
-        if gc.get_count()[0] > 1_000:
-            gc.collect()
+        new_objects, _, partial_collections = gc.get_count()
+        if new_objects > 1_000:
+            gc.collect(generation=2 if partial_collections >= PARTIAL_COLLECTIONS_MAX else 1)
         yield
 
 
