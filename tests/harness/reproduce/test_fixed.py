@@ -240,18 +240,21 @@ def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, scri
 
 
 @pytest.mark.parametrize(
-    "build", [["--build", "true"], []], ids=["in a repository", "in the files of the nodes"]
+    ("build", "has_git"),
+    [(["--build", "true"], True), (["--build", "true"], False), ([], False)],
+    ids=["in a repository", "in a build outside git", "in the files of the nodes"],
 )
 def test_attempts_are_not_resumed_after_a_change(
-    run: str, script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, build: list[str]
+    run: str, script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, build: list[str], has_git: bool
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (program := Path("program")).write_text("mended")
     commit = (
         "git init -q && git add program && git -c user.name=B -c user.email=b@example.org commit -qm Begin"
     )
-    subprocess.run(["sh", "-c", commit], check=True)
-    if not build:
+    if has_git:
+        subprocess.run(["sh", "-c", commit], check=True)
+    else:
         monkeypatch.setattr(sunder.World, "list_node_files", lambda *_: [program.read_bytes()])
     words = "--before", "V=old", *build
     script(old="FF", new="..")
