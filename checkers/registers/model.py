@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final, Self
 
 import msgspec
+from msgspec.structs import replace
 
 from sunder.checkers.guarantees import RegisterGuarantee
 from sunder.checkers.health.operations import get_written_value
@@ -38,7 +39,7 @@ KINDS = ("get", "put", "delete", "cas", "append")
 """The names of the operations on registers."""
 
 
-class Access(NamedTuple):
+class Access(msgspec.Struct, frozen=True, gc=False):
     """What an operation shows about a register, and how it changes the register."""
 
     expects: Any = ANY
@@ -83,7 +84,7 @@ class Register(Object):
                 if value is UNSEEN:
                     if (c.optional or c.end == NEVER) and not excludes:
                         continue  # no result depends on this write, so the search need not consider it
-                    c = msgspec.structs.replace(c, what=c.what._replace(writes=UNSEEN))  # noqa: PLW2901
+                    c = replace(c, what=replace(c.what, writes=UNSEEN))  # noqa: PLW2901
             self.calls.append(c)
 
     def step(self, state: Any, what: Access) -> Sequence[Any]:
@@ -135,7 +136,7 @@ def register(
             wrong = impossible_value(op, key, what.expects, write)
         if wrong is not None:
             found.setdefault(wrong.kind, wrong)
-            what = what._replace(expects=ANY)
+            what = replace(what, expects=ANY)
         if what != NO_ACCESS:
             calls.append(Call(op, op.index, op.end, what, reads_only=what.reads_only))
     return Register(key, calls, guarantee.first(key)), list(found.values())
@@ -211,7 +212,7 @@ class RegularRegister(Object):
         self._register = register
         self.initial: Recent = ((register.initial, BEGINNING),)
         # Add the start of each call, to distinguish two writes of the same value.
-        self.calls = [msgspec.structs.replace(c, what=(c.what, c.start)) for c in register.calls]
+        self.calls = [replace(c, what=(c.what, c.start)) for c in register.calls]
 
     def step(self, state: Recent, what: tuple[Access, int]) -> Sequence[Recent]:
         access, start = what
@@ -310,7 +311,7 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
         steps += [(c.op, _effect(c.op)) for c in calls if c.end == over]
     writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _get_value_after(other)]
     stale = anomaly("stale-read", register.key, message, steps, context=writers[:1] * other.what.reads_only)
-    return msgspec.structs.replace(stale, newer_value="gone" if is_gone else "missed")
+    return replace(stale, newer_value="gone" if is_gone else "missed")
 
 
 def _get_value_after(call: Call) -> Any:

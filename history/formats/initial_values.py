@@ -39,8 +39,6 @@ def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
 
     If one register was empty or missing, all registers began empty.
     """
-    if any(op.f == "append" or (op.type == "fail" and _MISSING.search(op.error or "")) for op in ops):
-        return Initial()
     swaps = match_events(op for op in ops if op.f == "cas")
     refused = {asked.index for op, asked in swaps if op.type == "fail" and asked}
     found = Counter[tuple[Scalar, Scalar]]()
@@ -52,6 +50,8 @@ def find_in_registers(ops: list[Op], empty: Scalar) -> Initial:
     """The values that clients wrote to any register, and those that they found before any client had written them."""
     may_be_zero = False
     for op, asked in match_events(ops):
+        if op.f == "append" or (op.type == "fail" and _MISSING.search(op.error or "")):
+            return Initial()
         if op.type == "invoke" and op.f in ("put", "cas", "delete") and op.index not in refused:
             value = op.value[1] if op.f == "cas" else op.value
             written.add((op.key, value))

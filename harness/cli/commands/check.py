@@ -31,9 +31,12 @@ from sunder.harness.judging.sources import histories_within
 from sunder.harness.results import output
 from sunder.history import plural
 from sunder.history.limits import short
+from sunder.history.stored import with_rare_gc
 
 PROGRESS_BYTES = 20_000_000
 """The minimum size of a file for which a progress line is shown."""
+
+NOTHING_TO_JUDGE = "the test ended before its first operation, so there is nothing to judge"
 
 
 @click.command()
@@ -67,12 +70,9 @@ def check(
         sunder check --json --checkers lost_writes runs/cart/*
         sunder check store/lin-kv/latest --initial nil
     """
-    codes: list[int] = []
-    for path, is_empty in _each_history(paths):
-        if is_empty:
-            message = "unknown: the test ended before its first operation, so there is nothing to judge"
-            codes.append(_show(path, Result(verdict=Valid.UNKNOWN, message=message), as_json=as_json))
-            continue
+
+    @with_rare_gc()  # the history is freed when this function returns, so no collection has to walk through it
+    def check_one(path: Path) -> int:
         try:
             with allowed.history():
                 result = check_file(
@@ -85,18 +85,24 @@ def check(
                     progress=progress_on,
                 )
                 note_remarks(path, result)
-                code = _show(path, result, reading, allowed.spent, as_json=as_json, verbose=verbose)
+                return _show(path, result, reading, allowed.spent, as_json=as_json, verbose=verbose)
         except (OverBudget, MemoryError) as problem:
-            message = f"unknown: the history was not read: {allowed.too_little(problem)}"
-            code = _show(path, Result(verdict=Valid.UNKNOWN, message=message), as_json=as_json)
+            return show_unknown(path, f"the history was not read: {allowed.too_little(problem)}")
         except UsageError as problem:
-            code = _show_error(path, None, str(problem), as_json=as_json)
+            return _show_error(path, None, str(problem), as_json=as_json)
         except RecursionError:
-            code = _show_error(path, None, f"{path} is nested too deeply to be judged", as_json=as_json)
+            return _show_error(path, None, f"{path} is nested too deeply to be judged", as_json=as_json)
         except Exception as problem:
             error = f"{path} could not be judged: {type(problem).__name__}: {problem}"
-            code = _show_error(path, Valid.HARNESS_ERROR, error, as_json=as_json)
-        codes.append(code)
+            return _show_error(path, Valid.HARNESS_ERROR, error, as_json=as_json)
+
+    def show_unknown(path: Path, reason: str) -> int:
+        return _show(path, Result(verdict=Valid.UNKNOWN, message=f"unknown: {reason}"), as_json=as_json)
+
+    codes = [
+        show_unknown(path, NOTHING_TO_JUDGE) if is_empty else check_one(path)
+        for path, is_empty in _each_history(paths)
+    ]
     return exits.worst(codes)
 
 
