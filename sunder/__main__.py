@@ -33,7 +33,7 @@ def _open_closed_streams() -> None:
 def main() -> None:
     """Loads and runs the command. Before and after the command, Ctrl-C ends the process without a traceback."""
     _open_closed_streams()
-    startup.begin()
+    startup.begin(garbage_objects=20_000)
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from sunder.harness.cli.main import main as run

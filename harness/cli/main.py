@@ -50,9 +50,6 @@ RENAMED = {
 }
 """Flags of earlier versions, each with its replacement."""
 
-GARBAGE_OBJECTS = 20_000
-"""How many new objects start a garbage collection in a command."""
-
 
 class Commands(click.Group):
     """Imports a command's module only when that command is used, so that `sunder --help` is fast."""
@@ -89,13 +86,14 @@ class Commands(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         ctx.meta["began"] = time.monotonic()  # a budget includes the import of its command
+        if args[0] in COMMANDS.places:
+            COMMANDS.get(args[0])  # imports it
+        startup.finish()
         if not args[0].startswith("-") and args[0] not in self.list_commands(ctx):
             load_named_plugins(args)
             if args[0] not in COMMANDS:
                 raise refuse_unknown("command", args[0], COMMANDS)
-        found = super().resolve_command(ctx, args)
-        startup.finish(GARBAGE_OBJECTS)
-        return found
+        return super().resolve_command(ctx, args)
 
 
 CONTEXT = {"help_option_names": ["-h", "--help"], "max_content_width": 100}

@@ -6,23 +6,31 @@ during the imports, in each later full collection, and several times at the exit
 
 import gc
 import os
+from contextlib import ExitStack
 
-_NO_COLLECTIONS = 0
-"""The threshold that turns automatic collections off. Unlike `gc.disable`, nothing else in sunder uses it."""
+BLAS_THREADS = "OPENBLAS_NUM_THREADS"
+"""When numpy is imported, OpenBLAS starts a thread for each core. They spin for a while, and sunder never needs them."""
 
-
-def begin() -> None:
-    """Pauses garbage collection. Call this before the imports, and only in a process that sunder owns."""
-    gc.set_threshold(_NO_COLLECTIONS)
-    # sunder needs no linear algebra. But numpy's OpenBLAS starts a thread for each core, and these spin for a while.
-    os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+_at_finish = ExitStack()
 
 
-def finish(garbage_objects: int) -> None:
-    """Hides what has been loaded from the collector, which then runs after each `garbage_objects` new objects.
+def begin(garbage_objects: int) -> None:
+    """Pauses garbage collection. Call this before the large imports, and only in a process that sunder owns.
 
-    Does nothing unless `begin` was called. So a user's program that calls sunder keeps its own settings.
+    After `finish`, the collector runs each time that the process has made `garbage_objects` new objects.
     """
-    if gc.get_threshold()[0] == _NO_COLLECTIONS:
-        gc.freeze()
-        gc.set_threshold(garbage_objects)
+    gc.set_threshold(garbage_objects)
+    gc.disable()
+    _at_finish.callback(gc.enable)
+    _at_finish.callback(gc.freeze)
+    if BLAS_THREADS not in os.environ:
+        os.environ[BLAS_THREADS] = "1"
+        _at_finish.callback(os.environ.pop, BLAS_THREADS)  # the user's programs must not inherit it
+
+
+def finish() -> None:
+    """Freezes all existing objects, and resumes garbage collection. Does nothing unless `begin` was called.
+
+    Call this before the user's code is loaded. Python would not close a file that a frozen module has left open.
+    """
+    _at_finish.close()

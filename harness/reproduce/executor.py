@@ -6,6 +6,12 @@ If the process dies or hangs, only its task is affected.
 
 from __future__ import annotations
 
+from sunder.harness.common import startup
+
+# A worker may run another commit of sunder, so all commits must start it by the name of this module.
+if __name__ == "__main__":
+    startup.begin(garbage_objects=200_000)  # with Python's default, collections slow short runs down
+
 import os
 import pkgutil
 import signal
@@ -20,7 +26,7 @@ from typing import Any, ClassVar, Literal, Protocol, TypeVar
 
 import msgspec
 
-from sunder.harness.common import processes, startup
+from sunder.harness.common import processes
 from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.common.cpu_clock import CpuClock
 from sunder.harness.common.errors import UsageError
@@ -40,9 +46,6 @@ STOP_SECONDS, STOP_ATTEMPTS = 10.0, 3
 """To stop its nodes and to save its run, an interrupted worker gets STOP_SECONDS, or the time of this many short runs."""
 
 THREADS_MAX = 4_096
-
-GARBAGE_OBJECTS = 200_000
-"""How many new objects start a garbage collection. With Python's default, collections slow short runs down."""
 
 
 class Build(msgspec.Struct, frozen=True, kw_only=True):
@@ -154,7 +157,7 @@ class Worker:
         if build.planted_bug is not None:
             variant = self._stack.enter_context(apply.copy_with_bug(PLANTED_BUGS[build.planted_bug]))
             environment = variant.environment(environment)
-        child, self._build = Child("sunder.harness.reproduce.worker", environment, build.folder), build
+        child, self._build = Child(__name__, environment, build.folder), build
         self._stack.callback(child.close)
         return child
 
@@ -305,14 +308,13 @@ def _answer(request: _Request) -> Any:
 
 
 def _prepare() -> Callable[[_Request], Any]:
-    startup.finish(GARBAGE_OBJECTS)
+    startup.finish()
     apply.current()  # raises an error if this process has not imported the planted bug
     plugins.load_all()
     return _answer
 
 
-def serve() -> None:
-    """Answers the requests of the parent process. worker.py calls this."""
+if __name__ == "__main__":
     processes.exit_with_parent()
     try:
         with suppress(KeyboardInterrupt), processes.interruptible():
