@@ -47,8 +47,8 @@ LONG_CALLS = 10_000
 """For an object with more calls than this, the limit grows in proportion. The limit for a single event does not grow,
 because all its configurations are in memory at once."""
 
-LENIENT_HELD_SHARE = 0.005
-"""For one event, a lenient search may use this share of the whole limit."""
+LENIENT_HELD_SHARE, LENIENT_HELD_MIN = 0.005, 500
+"""For one event, a lenient search may use this share of the whole limit, but at least this many configurations."""
 
 LENIENT_HELD_FACTOR = 16
 """A lenient search may also visit this many times what a strict search has needed for its hardest event."""
@@ -120,7 +120,7 @@ def search(of: Object, states_max: int | None = None) -> Result:
     limit = int(STATES_MAX * patience.get() * max(1, len(of.calls) / LONG_CALLS))
     limit = limit if states_max is None else min(states_max, limit)
     held_max = int(STATES_MAX * patience.get())
-    lenient_held_max = min(int(LENIENT_HELD_SHARE * limit), held_max)
+    lenient_held_max = min(max(int(LENIENT_HELD_SHARE * limit), LENIENT_HELD_MIN), held_max)
     approximations, visited = _list_approximations(), 0
     while True:
         approximation = next(approximations)
