@@ -241,7 +241,7 @@ def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, scri
 
 @pytest.mark.parametrize(
     ("build", "has_git"),
-    [(["--build", "true"], True), (["--build", "true"], False), ([], False)],
+    [(["--build", "true"], True), (["--build", "true"], False), ([], True)],
     ids=["in a repository", "in a build outside git", "in the files of the nodes"],
 )
 def test_attempts_are_not_resumed_after_a_change(
@@ -254,7 +254,7 @@ def test_attempts_are_not_resumed_after_a_change(
     )
     if has_git:
         subprocess.run(["sh", "-c", commit], check=True)
-    else:
+    if not (build and has_git):
         monkeypatch.setattr(sunder.World, "list_node_files", lambda *_: [program.read_bytes()])
     words = "--before", "V=old", *build
     script(old="FF", new="..")
