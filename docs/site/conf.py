@@ -5,6 +5,7 @@ GitHub and GitLab show the same pages without Sphinx.
 
 from __future__ import annotations
 
+import gc
 import os
 import re
 import shutil
@@ -18,6 +19,9 @@ from sunder.nemeses import schedule
 from sunder.workloads import workload
 
 TOP = Path(__file__).parents[2]
+
+# Sphinx keeps nearly all that it allocates. With Python's default, collections take almost half of its time.
+gc.set_threshold(2_000_000)
 
 project = html_title = "sunder"
 root_doc = "README"
