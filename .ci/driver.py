@@ -2,7 +2,7 @@
 
 The exit code is 1 if a test fails, hangs or is skipped. No failed test runs again.
 
-Tests in containers mostly wait. So they run in one lane, and all other tests use the spare CPU in a second one.
+Tests in containers mostly wait. So they run in one lane, and all other parts use the spare CPU in two more.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from threading import Event
@@ -103,11 +103,12 @@ def run_parts(parts: Sequence[Part], folder: Path, *, in_lanes: bool) -> list[Re
     installation = Part("install", "what the parts need", commands=(f".ci/install {needs}",))
     if (installed := run_part(installation, folder)).failures:
         return [installed]
-    with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
+    if not in_lanes:
+        return [installed, *(run_part(part, folder) for part in parts)]
+    with ExitStack() as stack:
+        lanes = {lane: stack.enter_context(ThreadPoolExecutor(1)) for lane in {part.lane for part in parts}}
         started = [
-            second.submit(run_part, part, folder, GIVE_WAY)
-            if in_lanes and not part.has_containers
-            else first.submit(run_part, part, folder)
+            lanes[part.lane].submit(run_part, part, folder, "" if part.has_containers else GIVE_WAY)
             for part in parts
         ]
         return [installed, *(each.result() for each in started)]

@@ -47,10 +47,17 @@ class Part:
     """A part that still runs after this time hangs. It is interrupted, and has not passed."""
     commands: tuple[str, ...] = ()
     """They run before the tests."""
+    leaves_cpu_idle: bool = False
+    """Whether the part mostly uses one core. It then runs beside the parts that use all cores."""
 
     @property
     def has_containers(self) -> bool:
         return "engine" in self.needs.split()
+
+    @property
+    def lane(self) -> str:
+        """The parts of one lane run one after the other."""
+        return "containers" if self.has_containers else "one core" if self.leaves_cpu_idle else "all cores"
 
 
 def benchmarks(*words: str) -> tuple[str, ...]:
@@ -64,7 +71,7 @@ RUN = (
         needs="tools",
         commands=("ruff check .", "ruff format --check .", "lint-imports .ci/imports.toml", "deptry ."),
     ),
-    Part("types", "pyright", needs="tools", commands=("pyright",)),
+    Part("types", "pyright", needs="tools", commands=("pyright",), leaves_cpu_idle=True),
     Part("fast", "the README's test command", Suite(), "compose"),
     Part(
         "slow", "whole commands, and lockstep", Suite("slow", options="--dist worksteal"), "compose tools gdb"
@@ -75,6 +82,7 @@ RUN = (
         Suite("browser"),
         "browser tools",
         commands=("docs/site/build",),
+        leaves_cpu_idle=True,
     ),
     Part("containers", "faults and runs in containers", Suite("docker"), "compose engine"),
     Part(

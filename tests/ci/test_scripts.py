@@ -80,3 +80,10 @@ def test_a_part_that_hangs_is_ended() -> None:
     parts = Path(".ci/parts.py")
     parts.write_text(re.sub(r"minutes_max: int = \d+", "minutes_max: float = 0.02", parts.read_text()))
     assert "its time ran out" in finish(start("fast", HANGS))
+
+
+def test_the_tests_do_not_wait_for_the_type_checker() -> None:
+    parts = Path(".ci/parts.py")
+    waits = "timeout 120 sh -c 'until [ -e tested ]; do sleep 0.1; done'"
+    parts.write_text(parts.read_text().replace('commands=("pyright",)', f"commands=({waits!r},)"))
+    finish(start("types fast", "def test_a(): open('tested', 'w').close()"), 0)
