@@ -25,11 +25,10 @@ from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.checkers.health.agreement import (
     Agreement,
     Measured,
+    choose_agreement,
     list_doubts,
-    measure,
-    measure_rounds,
+    read_times,
     rounds,
-    summarize,
 )
 from sunder.checkers.health.steps import evidence, seen_after
 from sunder.checkers.observations import Stage, find_primaries, stage
@@ -82,12 +81,7 @@ class Convergence(Checker):
         guarantee = guarantee_of(history, self.name, ConvergenceGuarantee)
         after = guarantee.after
         counts = ConvergenceCounts()
-        measured = measure(history, guarantee.seconds_max) if guarantee.same_hashes else None
-        times = [
-            each
-            for each in measure_rounds(history, guarantee.seconds_max)
-            if guarantee.same_hashes or not each.agreement.is_quiet
-        ]
+        measured, times = read_times(history)
         unproved = list_doubts(history, guarantee.seconds_max)
         if (
             after == "replication"
@@ -145,16 +139,7 @@ def _judge_times(
 
 
 def _evidence(measured: Measured | None, times: Sequence[Measured]) -> dict[str, Any]:
-    """Returns the evidence with the convergence times of the rounds.
-
-    Uses the comparison at the end of the run instead if the rounds have no times. It does so too if they were only
-    compared while no client wrote, and the replicas still differed at the end.
-    """
-    shown = summarize(times)
-    if measured is not None and (
-        shown is None or (measured.agreement.seconds is None and shown.seconds is not None and shown.is_quiet)
-    ):
-        shown = msgspec.structs.replace(measured.agreement, rounds=shown.rounds if shown else ())
+    shown = choose_agreement(measured, times)
     return {} if shown is None else {"agreement": msgspec.json.decode(msgspec.json.encode(shown))}
 
 

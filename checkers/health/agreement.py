@@ -19,10 +19,12 @@ reads every key through every node, and records the result as an observation `ag
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, cast
 
 import msgspec
+from msgspec.structs import force_setattr
 
+from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.checkers.health.steps import seen_after
 from sunder.checkers.observations import read_observations
 from sunder.history import plural
@@ -41,12 +43,26 @@ OBSERVATION = "convergence"
 Unit = Literal["keys", "token ranges"]
 After = Literal["heal", "write"]
 
+Source = Literal["change log", "replica reads", "digests", "answers"]
+"""How the replicas were observed, from the most exact way to the least. "answers" are ordinary reads through each node.
+They may repair the replicas, so they only show that the answers agree."""
+
+_UNSTATED = cast("Source", "")
+"""The source in older histories and results. It is derived when they are read."""
+
+
+def _derive_source(unit: Unit, *, is_quiet: bool) -> Source:
+    if not is_quiet:
+        return "change log"
+    return "digests" if unit == "token ranges" else "answers"
+
 
 class Last(msgspec.Struct, frozen=True):
     """The replica that caught up last, or that was still behind at the end."""
 
     node: str
     key: str
+    """Empty if only digests were compared."""
     cause: str = ""
     """What repaired it, such as "a hint". Empty if that is unknown."""
 
@@ -77,6 +93,11 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     last: Last | None = None
     curve: Annotated[tuple[tuple[int, int], ...], msgspec.Meta(min_length=1)]
     """The number of keys or token ranges that differed at each time."""
+    source: Source = _UNSTATED
+
+    def __post_init__(self) -> None:
+        if self.source == _UNSTATED:
+            force_setattr(self, "source", _derive_source(self.unit, is_quiet=self.is_quiet))
 
 
 class Bounds(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +115,8 @@ class Bounds(msgspec.Struct, frozen=True, kw_only=True):
 
     Omits the parts that are unknown.
     """
+    last: Last | None = None
+    source: Source = _UNSTATED
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
@@ -138,6 +161,15 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     """One entry for each heal that was not cut short. If `is_quiet`, one entry for each round."""
     cut_short: tuple[Bounds, ...] = ()
     """The heals after which the next fault came first. They have only a lower bound."""
+    source: Source = _UNSTATED
+    """How the slowest time was observed."""
+
+    def __post_init__(self) -> None:
+        if self.source == _UNSTATED:
+            force_setattr(self, "source", _derive_source(self.unit, is_quiet=self.is_quiet))
+        for bounds in (*self.rounds, *self.cut_short):
+            if bounds.source == _UNSTATED:
+                force_setattr(bounds, "source", self.source)
 
     @property
     def came_last(self) -> str:
@@ -170,6 +202,37 @@ class Measured(msgspec.Struct, frozen=True):
     last_difference: ReplicaComparison | None
 
 
+def read_agreement(history: History) -> Agreement | None:
+    """Returns the convergence time of a run, with the bounds of all its heals. None if nothing was measured.
+
+    Raises Undecidable if an observation is damaged.
+    """
+    return choose_agreement(*read_times(history))
+
+
+def read_times(history: History) -> tuple[Measured | None, list[Measured]]:
+    """Returns the time of the comparison at the end of the run, and the times of the heals or rounds."""
+    guarantee = guarantee_of(history, "convergence", ConvergenceGuarantee)
+    times = measure_rounds(history, guarantee.seconds_max)
+    if guarantee.same_hashes:
+        return measure(history, guarantee.seconds_max), times
+    return None, [each for each in times if not each.agreement.is_quiet]
+
+
+def choose_agreement(at_end: Measured | None, times: Sequence[Measured]) -> Agreement | None:
+    """Returns the slowest of the times, with the bounds of all.
+
+    Uses the comparison at the end of the run instead if the rounds have no times. It does so too if they were only
+    compared while no client wrote, and the replicas still differed at the end.
+    """
+    shown = summarize(times)
+    if at_end is not None and (
+        shown is None or (at_end.agreement.seconds is None and shown.seconds is not None and shown.is_quiet)
+    ):
+        return msgspec.structs.replace(at_end.agreement, rounds=shown.rounds if shown else ())
+    return shown
+
+
 def rounds(history: History) -> list[tuple[Operation, Round]]:
     """Returns the observations `agreement`. Raises Undecidable if one of them is damaged."""
     return read_observations(history, "agreement", Round)
@@ -195,6 +258,8 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             upper=None if time.upper_ns is None else _seconds(time.upper_ns),
             siblings=count if seen.get("keys") and isinstance(count := seen.get("siblings"), int) else None,
             came_last=_describe_last(time),
+            last=time.last,
+            source=time.source,
         )
         agreement = Agreement(
             seconds=bounds.upper,
@@ -207,6 +272,7 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
             is_quiet=time.is_quiet,
             rounds=() if time.is_cut_short else (bounds,),
             cut_short=(bounds,) if time.is_cut_short else (),
+            source=time.source,
         )
         difference = (
             ReplicaComparison(time.began_ns + time.lower_ns, 1, time.what, (snapshot,)) if time.what else None
@@ -316,6 +382,7 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
         limit_seconds=limit_seconds,
         unit="keys" if read else "token ranges",
         curve=tuple((since(snapshot.at_ns), snapshot.differing) for snapshot in shown),
+        source="answers" if read else "digests",
     )
     return Measured(
         agreement, next((snapshot for snapshot in reversed(snapshots) if snapshot.differing), None)

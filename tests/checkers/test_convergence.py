@@ -3,6 +3,7 @@
 from itertools import pairwise, product
 from typing import Any
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 from replica_scenes import (
@@ -23,7 +24,7 @@ from replica_scenes import (
 )
 from timed_histories import ns, tell
 
-from sunder.checkers.health.agreement import measure
+from sunder.checkers.health.agreement import Agreement, Last, measure, read_agreement
 from sunder.checkers.verdict import Verdict
 from sunder.history.generator import SECOND
 from sunder.history.op import NEMESIS
@@ -230,6 +231,28 @@ def test_the_time_from_the_heal_replaces_that_of_quiet_replicas() -> None:
         sum_up(check(RECOVERY, digests("a", "b") * 2, AGREED, in_time, timed(6, None), seconds_max=5))
         == "valid"
     )
+
+
+@pytest.mark.parametrize(
+    ("recorded", "source"),
+    [
+        ({}, "answers"),
+        ({"unit": "token ranges"}, "digests"),
+        ({"is_quiet": False}, "change log"),
+        ({"is_quiet": False, "source": "replica reads"}, "replica reads"),
+    ],
+)
+def test_a_time_says_how_it_was_observed(recorded: dict[str, Any], source: str) -> None:
+    time = read_agreement(tell(RECOVERY, timed(1, 3, last={"node": "n2", "key": "x"}, **recorded)))
+    assert time is not None
+    assert (time.source, time.rounds[0].source, time.rounds[0].last) == (source, source, Last("n2", "x"))
+
+
+def test_a_saved_result_without_a_source_derives_it() -> None:
+    saved = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": []}
+    saved |= {"is_quiet": False, "rounds": [{"round": 1, "at_seconds": 0, "lower": 0, "upper": 1}]}
+    time = msgspec.convert(saved, Agreement)
+    assert (time.source, time.rounds[0].source) == ("change log", "change log")
 
 
 def test_the_time_of_the_rounds_is_shown_unless_only_the_end_never_agreed() -> None:
