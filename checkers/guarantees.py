@@ -44,6 +44,11 @@ class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
     """The maximum time from each heal until all replicas agree."""
 
 
+class SiblingGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    siblings_max: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    """The most values that one answer may have."""
+
+
 class DurabilityGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     w: Replicas = 1
     pw: Replicas = 0

@@ -8,7 +8,14 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.collections.elements import impossible_elements, lost_element, presence, reads_by_key
+from sunder.checkers.collections.elements import (
+    impossible_elements,
+    list_fates,
+    lost_element,
+    presence,
+    reads_by_key,
+)
+from sunder.checkers.figures.counts import Fate
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation
@@ -54,7 +61,6 @@ class Cart(Checker):
                     removed.setdefault(op.invoke.value, []).append(op)
             seen = presence(reads.reads)
             found += impossible_elements(reads.reads, seen, added, "item")
-            kept = [op for item, op in added.items() if op.type == "ok" and item not in removed]
             # For each item, the first acknowledged remove that found it.
             found_it = (
                 [op for op in ops if op.type == "ok" and op.meta.get("observed")] for ops in removed.values()
@@ -62,7 +68,7 @@ class Cart(Checker):
             sure = [min(ops, key=lambda op: op.end) for ops in found_it if ops]
             changes = [op for op in added.values() if op.type == "ok"] + sure
             last = reads.last
-            judged = [op for op in changes if last is not None and last.index >= op.end]
+            judged = [op for op in changes if last and not reads.is_early and last.index >= op.end]
             counts.carts += 1
             counts.reads += len(reads.reads)
             counts.added += len(changes) - len(sure)
@@ -73,9 +79,11 @@ class Cart(Checker):
                 undecided.append(f"cart {key}: no final read after {unread} acknowledged changes")
             if last is None:
                 continue
-            shown = [(read, set(read.value or ())) for read in reads.final or (last,)]
-            for add in kept:
-                if add.end <= last.index and add.invoke.value not in shown[-1][1]:
+            shown = [
+                (read, set(read.value or ())) for read in reads.final or (() if reads.is_early else (last,))
+            ]
+            for add, fate in list_fates(changed.get(key, ()), last):
+                if fate is Fate.LOST:
                     lost.append(add.invoke.value)
                     found.append(lost_element(add, reads, seen.get(add.invoke.value), "item"))
             for remove in sure:

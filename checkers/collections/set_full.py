@@ -218,7 +218,7 @@ def _lost_adds(
         elif seen is None:
             counts.never_read += 1
             unread += last is None or last.index < known
-        elif last is None:
+        elif last is None or reads.is_early:
             unread += 1
         else:
             counts.stable += 1

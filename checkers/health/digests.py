@@ -123,17 +123,8 @@ class Digests(Checker):
 
     def check(self, history: History) -> Verdict:
         limit_ns = guarantee_of(history, self.name, DigestsGuarantee).seconds_max * 1e9
-        before: list[Digest] = []
-        rounds: dict[str, dict[str, list[_Answer]]] = {}
-        after: dict[str, list[_Answer]] = {node: [] for node in history.header.serving}
-        for op, said in read_observations(history, OBSERVATION, Digest):
-            if op.meta.get("stage") == "before":
-                before.append(said)
-            else:
-                answers = rounds.setdefault(str(op.meta["round"]), {}) if "round" in op.meta else after
-                answers.setdefault(str(op.node), []).append(_Answer(op, said))
+        before, rounds, after = history.once(_sort_answers)
         found: dict[object, Anomaly] = {}
-        progress: dict[str, list[Catchup]] = {}
         unheard = Counter[str]()
         for when, answers in {
             **{f"round {n}": each for n, each in rounds.items()},
@@ -146,15 +137,13 @@ class Digests(Checker):
                 else _find_differences(members, limit_ns, when)
             ):
                 found.setdefault((each.kind, each.key), each)
-            for node, catchup in _measure_catchups(members):
-                progress.setdefault(node, []).append(catchup)
             unheard.update(
                 node for node, own in members.items() if answers is not after and not own[-1].said.digest
             )
         members = _leave_out_absent(after)
         evidence: dict[str, Any] = {
             "digests": {node: str(own[-1].said) for node, own in members.items() if own},
-            "progress": msgspec.to_builtins(progress),
+            "progress": msgspec.to_builtins(read_catchups(history)),
         }
         unjudged = [
             f"the digest of {node}: {own[-1].said.away}" for node, own in after.items() if node not in members
@@ -170,6 +159,34 @@ class Digests(Checker):
             not_judged=unjudged,
             proofs=[_prove_agreement(members, find_common_digest(_list_digests(members)), before)],
         )
+
+
+_Answers = dict[str, list[_Answer]]
+"""The answers of each node in one comparison."""
+
+
+def _sort_answers(history: History) -> tuple[list[Digest], dict[str, _Answers], _Answers]:
+    """Returns the digests before the clients started, the answers after each round, and those after the recovery."""
+    before: list[Digest] = []
+    rounds: dict[str, _Answers] = {}
+    after: _Answers = {node: [] for node in history.header.serving}
+    for op, said in read_observations(history, OBSERVATION, Digest):
+        if op.meta.get("stage") == "before":
+            before.append(said)
+        else:
+            answers = rounds.setdefault(str(op.meta["round"]), {}) if "round" in op.meta else after
+            answers.setdefault(str(op.node), []).append(_Answer(op, said))
+    return before, rounds, after
+
+
+def read_catchups(history: History) -> dict[str, list[Catchup]]:
+    """Returns how each member has caught up in each comparison. Raises Undecidable if an observation is damaged."""
+    _, rounds, after = history.once(_sort_answers)
+    found: dict[str, list[Catchup]] = {}
+    for answers in (*rounds.values(), after):
+        for node, catchup in _measure_catchups(_leave_out_absent(answers)):
+            found.setdefault(node, []).append(catchup)
+    return found
 
 
 def _list_loops(history: History) -> Iterator[Anomaly]:

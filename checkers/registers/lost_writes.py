@@ -1,10 +1,7 @@
 """Checks that no acknowledged write is lost.
 
-At the end, the value of each acknowledged write must still be there, unless it was replaced or deleted.
-
-The final reads and the last observation of each replica show which values are left. If every primary replica was
-observed after the last read, only the observations count. A write is lost only if no node shows it, so stale reads are
-allowed.
+At the end, the value of each acknowledged write must still be there, unless it was replaced or deleted. The accounts of
+the keys say which writes are lost (checkers/figures/). This checker explains the losses that the guarantee forbids.
 
 What may replace a write depends on the store. If it keeps siblings, only a write that names it in its context may
 (checkers/registers/version_graph.py). In a plain register, every write may, unless it is certainly older (overwrites.py).
@@ -12,16 +9,18 @@ What may replace a write depends on the store. If it keeps siblings, only a writ
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import Any
 
 import msgspec
 
+from sunder.checkers.figures.account import Account, accounts_of
+from sunder.checkers.figures.ending import Ending
+from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.guarantees import Losses
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.operations import get_written_value
-from sunder.checkers.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
 from sunder.checkers.registers.overwrites import (
     UNORDERED,
     Overwrites,
@@ -31,7 +30,7 @@ from sunder.checkers.registers.overwrites import (
     write_text,
 )
 from sunder.checkers.registers.overwrites import get_found_value as value_found
-from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
+from sunder.checkers.registers.version_graph import Graph, Reply, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -47,7 +46,6 @@ from sunder.checkers.verdict import (
 )
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import READER
 
 
 class LossCounts(msgspec.Struct):
@@ -89,26 +87,21 @@ class LostWrites(Checker):
         if history.once(is_plain):
             return self._check_registers(history)
         mode = history.once(order_of)
-        state, expiry = _FinalState(history), history.once(Expiry)
         counts, found = LossCounts(), Findings(self.rank)
         missing: list[Any] = []
         undecided: list[str] = []
-        for graph in _all_graphs(history, state):
-            counts.acknowledged += len(graph.acknowledged)
-            _find_impossible_values(graph, state, found)
-            lost = _find_lost_puts(graph, state, expiry)
-            if mode != "causal":
-                lost = _lost_to_older(graph, state, expiry, lost)
-                counts.clobbered_in_order += len(lost)
-            if not lost or mode == "lww-skewed":
+        for account in _list_accounts(history):
+            counts.acknowledged += len(account.graph.acknowledged)
+            _find_impossible_values(account, found)
+            counts.clobbered_in_order += 0 if mode == "causal" else len(account.missing)
+            if mode == "lww-skewed":
                 continue
-            if doubt := state.doubt(graph.key, [reply.op for reply in graph.finals]):
-                undecided.append(f"key {graph.key}: {doubt}")
-                continue
-            counts.lost_total += len(lost)
-            missing += (_find_causal_losses if mode == "causal" else _find_lww_losses)(
-                graph, state, lost, found
-            )
+            if account.doubt:
+                undecided.append(f"key {account.graph.key}: {account.doubt}")
+            if account.lost:
+                counts.lost_total += len(account.lost)
+                find = _find_causal_losses if mode == "causal" else _find_lww_losses
+                missing += find(history, account, found)
         if not (undecided or counts.acknowledged):
             undecided.append("no put was acknowledged, so none could be lost")
         scope = Scope.of_answers(history, "put", "cas", "delete").counting(counts.acknowledged, "writes")
@@ -117,25 +110,26 @@ class LostWrites(Checker):
         )
 
     def _check_registers(self, history: History) -> Verdict:
-        state, counts, found = _FinalState(history), RegisterLossCounts(), Findings(self.rank)
+        counts, found = RegisterLossCounts(), Findings(self.rank)
         unordered = history.once(order_of) == UNORDERED
         missing: list[Any] = []
         undecided: list[str] = []
-        for key, register in history.once(registers_of).items():
+        for key, account in plain_accounts_of(history).items():
+            register, views = account.register, account.views
             counts.acknowledged += len(register.acknowledged)
             found.include(register.impossible_values())
-            finals = [read for read in register.finals if read.type == "ok"]
-            counts.keys_judged += bool(finals and register.acknowledged)
-            lost = [*register.find_lost_writes([*{*map(value_found, finals)}], NEVER)]
+            counts.keys_judged += bool(views and register.acknowledged)
+            wrong = account.list_wrongly_missing()
             if unordered:
-                counts.clobbered_in_order += len(lost)
-            elif (lost or (register.acknowledged and not finals)) and (doubt := state.doubt(key, finals)):
-                undecided.append(f"key {key}: {doubt}")
-            elif lost:
-                counts.lost_total += len(lost)
-                missing += [get_written_value(write) for write in lost if write.f != "delete"]
-                kind = "vanished" if value_found(finals[-1]) is None else "rolled-back"
-                found.add(kind, [lost[0].index], _explain_overwritten, register, kind, lost, finals, key=key)
+                counts.clobbered_in_order += len(wrong)
+                continue
+            if account.doubt and (wrong or not account.has_final_read):
+                undecided.append(f"key {key}: {account.doubt}")
+            if wrong and account.lost:
+                counts.lost_total += len(wrong)
+                missing += [get_written_value(write) for write in wrong if write.f != "delete"]
+                kind = "vanished" if value_found(views[-1]) is None else "rolled-back"
+                found.add(kind, [wrong[0].index], _explain_overwritten, register, kind, wrong, views, key=key)
         if not (undecided or counts.acknowledged):
             undecided.append("no write was acknowledged, so none could be lost")
         allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); guarantee `no lost writes` to judge this"
@@ -166,7 +160,8 @@ def _explain_overwritten(
         if len(lost) > 1
         else ""
     )
-    message = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; the final reads{where} {fate}"
+    reads = "the final reads" if final.invoke.meta.get("final") else "the reads after its round"
+    message = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; {reads}{where} {fate}"
     steps: list[Step] = [
         (write, "acknowledged, so it must stay until a newer write replaces it"),
         (final, f"final state: {value_text(left)}"),
@@ -188,101 +183,25 @@ def lacks_writes(history: History) -> Callable[[Any, Sequence[Any]], bool]:
             key in registers and any(registers[key].find_lost_writes([*ids] or [None], NEVER))
         )
     graphs = version_graphs(history)
-    return lambda key, ids: key in graphs and bool(_find_uncovered_puts(graphs[key], set(ids), set()))
+    return lambda key, ids: key in graphs and bool(graphs[key].list_missing(ids))
 
 
-def _all_graphs(history: History, state: _FinalState) -> Iterable[Graph]:
-    """Returns the graph of every key that a client used or a node holds."""
-    graphs = dict(version_graphs(history))
-    for seen in state.stages:
+def _list_accounts(history: History) -> Iterable[Account]:
+    """Returns the account of every key that a client used or a node holds."""
+    accounts = dict(accounts_of(history))
+    for seen in history.once(Ending).stages:
         for snapshot in seen.replicas.values():
-            for key in snapshot.value:
-                graphs.setdefault(key, Graph(key=key))
-    return graphs.values()
+            accounts |= {
+                key: Account(history, Graph(key=key)) for key in snapshot.value if key not in accounts
+            }
+    return accounts.values()
 
 
-class _FinalState:
-    """What was observed on the nodes after the heal."""
-
-    def __init__(self, history: History) -> None:
-        self._history = history
-        self.stages = [stage(history, name) for name in STAGES]
-        # The last stage in which any node was observed.
-        self.last = next((s for s in reversed(self.stages) if s.replicas or s.hints), Stage({}, {}))
-        self.primaries = find_primaries(history)
-        hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
-        self.pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
-        self.unseen = silent_hint_holders(history)
-        self._stores: set[str] = set() if history.header.has_quorums else _final_nodes(history)
-
-    @property
-    def first_fault(self) -> int:
-        """The event at which the first fault began that may have taken effect, or NEVER."""
-        return next((op.index for op in timeline_of(self._history).faults), NEVER)
-
-    def snapshots(self, graph: Graph) -> Iterator[Reply]:
-        """Returns the operations that show which values are left: the final reads, latest first, and then the last
-        observations of the nodes. Leaves out the reads if all primary replicas were observed later."""
-        last = max((read.end for read in graph.finals), default=-1)
-        seen = [self.last.replicas.get(node) for node in self.primaries.get(graph.key, ())]
-        if not seen or any(snapshot is None or snapshot.index < last for snapshot in seen):
-            yield from reversed(graph.finals)
-        for node, snapshot in self.last.replicas.items():
-            yield Reply(snapshot, tuple(self.last.holds(node, graph.key)))
-
-    def visible(self, graph: Graph) -> set[Any]:
-        """Returns the ids of the values that still exist at the end."""
-        return {id for snapshot in self.snapshots(graph) for id in snapshot.ids}
-
-    def sightings(self, graph: Graph) -> list[Reply]:
-        """Returns each operation that showed values of the key, with the ids of these values. Replies to clients come
-        first, then observations of nodes.
-        """
-        seen = [
-            Reply(o, tuple(s.holds(node, graph.key))) for s in self.stages for node, o in s.replicas.items()
-        ]
-        return graph.replies + seen
-
-    def doubt(self, key: Any, finals: Sequence[Operation]) -> str:
-        """Says why a write that seems lost may still exist. `finals` are the successful final reads of the key."""
-        if finals and (unread := sorted(self._stores - {read.node for read in finals})):
-            return f"a write is missing, but {', '.join(unread)} answered no final read and may still have it"
-        if key in self.pending:
-            return "a hint was still pending at the last observation"
-        if self.unseen:
-            return f"{', '.join(self.unseen)} never answered when asked for hints"
-        known = self.primaries.get(key)
-        if not finals and (not known or any(primary not in self.last.replicas for primary in known)):
-            return "no final read succeeded, and not every primary replica was observed"
-        return ""
-
-    def final_operations(self, graph: Graph) -> list[Operation]:
-        """Returns the operations that show the final state of a key about which there is no `doubt`."""
-        snapshots = [snapshot.op for snapshot in self.snapshots(graph)]
-        if snapshots[0].f == "get":
-            return snapshots[:1]
-        return [snapshot for snapshot in snapshots if snapshot.node in self.primaries.get(graph.key, ())]
-
-
-def _final_nodes(history: History) -> set[str]:
-    """Returns the nodes of a user's database whose answers decide whether a write is lost.
-
-    These are the nodes that have answered reads of clients, and that were absent at the end or were asked for every key.
-    """
-    served = {op.node for op in history.select("get") if op.type == "ok" and op.node}
-    asked = {op.node for op in history.select("get") if str(op.process).startswith(f"{READER}-")}
-    absent: list[Any] = [snapshot.value for snapshot in history.select_observations("absent")]
-    return {
-        node
-        for node in served
-        if node in asked or any(type(each) is dict and node in each for each in absent)
-    }
-
-
-def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -> None:
+def _find_impossible_values(account: Account, found: Findings) -> None:
     """Finds ids that were read even though their put failed or no client ever wrote them."""
+    graph = account.graph
     known, begun = set[Any](), graph.begun
-    for reply in state.sightings(graph):
+    for reply in account.list_sightings():
         op = reply.op
         for id in reply.ids:
             if (id not in begun or begun[id] > op.end) and id not in known:
@@ -292,34 +211,16 @@ def _find_impossible_values(graph: Graph, state: _FinalState, found: Findings) -
                 found.add(kind, [o.index for o in (op, put) if o], impossible_value, op, graph.key, id, put)
 
 
-def _find_lost_puts(graph: Graph, state: _FinalState, expiry: Expiry) -> list[Any]:
-    """Returns the acknowledged puts that are missing at the end without an explanation."""
-    return _find_uncovered_puts(graph, state.visible(graph), expiry.find_expired_ids(graph))
-
-
-def _find_uncovered_puts(graph: Graph, visible: set[Any], expired: set[Any]) -> list[Any]:
-    shown, deleted = graph.shown_by(visible), graph.deleted
-    return [id for id in graph.acknowledged if not (id in deleted or id in shown or id in expired)]
-
-
-def _lost_to_older(graph: Graph, state: _FinalState, expiry: Expiry, lost: list[Any]) -> list[Any]:
-    """Returns the lost writes that are newer than all writes and deletes that survived.
-
-    With last-write-wins, only these losses are anomalies, because a newer write may overwrite an older one.
-    """
-    here = state.visible(graph) | expiry.find_expired_ids(graph)
-    winners = [graph.puts[id] for id in here if id in graph.puts] + graph.deletes
-    last_end = max((w.end for w in winners), default=-1)
-    return [id for id in lost if graph.puts[id].index > last_end]
-
-
-def _find_lww_losses(graph: Graph, state: _FinalState, lost: list[Any], found: Findings) -> list[Any]:
+def _find_lww_losses(history: History, account: Account, found: Findings) -> list[Any]:
     """Finds lost writes in a store with last-write-wins. Returns their ids."""
-    older = next(iter(_survivors(graph, state.visible(graph))[-1:]), None)
+    graph = account.graph
+    older = next(iter(_survivors(graph, account.visible)[-1:]), None)
     kind = "vanished" if older is None else "clobbered-in-order"
-    for id in lost:
-        found.add(kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, older, key=graph.key)
-    return lost
+    for id in account.lost:
+        found.add(
+            kind, [graph.puts[id].index], _explain_loss, history, account, kind, id, older, key=graph.key
+        )
+    return account.lost
 
 
 def _survivors(graph: Graph, visible: set[Any]) -> list[Operation]:
@@ -327,11 +228,11 @@ def _survivors(graph: Graph, visible: set[Any]) -> list[Operation]:
     return sorted((graph.puts[v] for v in visible if v in graph.puts), key=lambda o: o.index)
 
 
-def _find_causal_losses(graph: Graph, state: _FinalState, lost: list[Any], found: Findings) -> list[Any]:
+def _find_causal_losses(history: History, account: Account, found: Findings) -> list[Any]:
     """Finds lost writes that no other lost write replaced. Returns their ids."""
+    graph, lost, visible = account.graph, account.lost, account.visible
     shadowed = graph.closure(v for id in lost for v in graph.contexts[id])
     frontier = [id for id in lost if id not in shadowed]
-    visible = state.visible(graph)
     below: dict[Any, Any] = {}
     """Maps a put to an older value that is still visible at the end, although the put had replaced it directly or
     indirectly. One pass over `contexts` is enough, because the entries of all replaced puts come first."""
@@ -353,17 +254,20 @@ def _find_causal_losses(graph: Graph, state: _FinalState, lost: list[Any], found
         else:
             other = next((o for o in survivors if o.invoke.value not in beside[id]), None)
             kind = "vanished" if other is None else "clobbered"
-        found.add(kind, [graph.puts[id].index], _explain_loss, graph, state, kind, id, other, key=graph.key)
+        found.add(
+            kind, [graph.puts[id].index], _explain_loss, history, account, kind, id, other, key=graph.key
+        )
     return frontier
 
 
-def _explain_loss(graph: Graph, state: _FinalState, kind: str, id: Any, other: Operation | None) -> Anomaly:
+def _explain_loss(history: History, account: Account, kind: str, id: Any, other: Operation | None) -> Anomaly:
     """Describes a lost write. `other` wrote a value that is left at the end, perhaps long after the loss."""
+    graph = account.graph
     put = graph.puts[id]
     steps: list[Step] = [(put, "acknowledged, so it must stay until a newer value replaces it")]
     steps += [
         (o, f"final state: neither {id} nor a newer value that replaced it")
-        for o in state.final_operations(graph)
+        for o in account.list_last_operations()
     ]
     saw, gone = _find_disappearance(graph, id)
     context: list[Step] = [] if saw is None else [(saw.op, f"returned {id}, so the write had taken effect")]
@@ -377,7 +281,7 @@ def _explain_loss(graph: Graph, state: _FinalState, kind: str, id: Any, other: O
             case "clobbered":
                 role = f"concurrent with {id}, and still there at the end"
                 fate = "it is gone: only concurrent values are left, and it should be their sibling"
-                if gone and (rival := _find_overwriter(graph, put, gone, state.first_fault)):
+                if gone and (rival := _find_overwriter(history, graph, put, gone)):
                     value = rival.invoke.value
                     fate = (
                         f"the concurrent value {value} overwrote it; both should have been kept as siblings"
@@ -389,7 +293,7 @@ def _explain_loss(graph: Graph, state: _FinalState, kind: str, id: Any, other: O
             case _:
                 role = "is older, but its value is still there"
                 fate = f"the older value {left} is left in its place"
-        shows = next(snapshot.op for snapshot in state.snapshots(graph) if left in snapshot.ids)
+        shows = next(view.op for view in account.views if left in view.ids)
         steps += [(other, role), (shows, f"shows {left}")]
     message = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"
     return anomaly(kind, graph.key, message, steps, context=context)
@@ -404,11 +308,12 @@ def _find_disappearance(graph: Graph, id: Any) -> tuple[Reply | None, Reply | No
     return next(reversed(showing), None), min(later, key=attrgetter("end"), default=None)
 
 
-def _find_overwriter(graph: Graph, put: Operation, gone: Reply, first_fault: int) -> Operation | None:
+def _find_overwriter(history: History, graph: Graph, put: Operation, gone: Reply) -> Operation | None:
     """Returns the put that has overwritten another one, if nothing else can explain why the reply `gone` lacks it.
 
     Any fault may destroy or delay a write, and any write without an answer may take effect late.
     """
+    first_fault = next((op.index for op in timeline_of(history).faults), NEVER)
     if first_fault < gone.end or put.invoke.meta.get("ttl_seconds"):
         return None
     older = graph.closure([put.invoke.value])

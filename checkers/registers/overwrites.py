@@ -12,7 +12,8 @@ Stores that keep siblings need no such order, because each write names what it r
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from copy import copy
+from typing import Any, Self
 
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
 from sunder.checkers.health.operations import get_written_value
@@ -122,6 +123,12 @@ class Overwrites:
                 self._knew[op.index] = [*known.get(session(op), ())]
                 if op.type == "ok":
                     known[session(op)] = [(op, op)]
+
+    def in_real_time(self) -> Self:
+        """Returns the same register with real time ordering its writes too."""
+        timed = copy(self)
+        timed._timed = True
+        return timed
 
     def sources(self, value: Any, before: int) -> Iterator[Source]:
         """Yields the writes that may explain a value at this event, the latest first."""

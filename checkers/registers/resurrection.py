@@ -3,7 +3,8 @@
 Judges the final reads. If the system guarantees that all replicas agree after these reads, also judges the data that each
 node holds afterwards.
 
-Earlier reads may show old values. If a key's vector clock lost entries, its old values are counted but not reported.
+Earlier reads may show old values. If a key's vector clock lost entries, its old values are counted but not reported. A
+replica that never got the newer value is left to the checker `convergence`.
 """
 
 from collections.abc import Sequence
@@ -11,11 +12,21 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.observations import Stage, find_primaries, keys_with_hints, stage
+from sunder.checkers.figures.account import Account, accounts_of
+from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.overwrites import order_of
-from sunder.checkers.registers.version_graph import Graph, version_graphs
+from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, get_guarantee_options
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Step,
+    Verdict,
+    anomaly,
+    conclude,
+    get_guarantee_options,
+    is_guaranteed,
+)
 from sunder.history.history import History, Operation
 
 
@@ -39,26 +50,25 @@ class Resurrection(Checker):
     rank = ("resurrected",)
 
     def check(self, history: History) -> Verdict:
-        # While a hint is pending, old values are allowed.
-        owing = keys_with_hints(history)
-        mode = history.once(order_of)
+        mode, judges_divergence = history.once(order_of), is_guaranteed(history, "convergence")
         after, primaries = _after(history), find_primaries(history)
         counts = ResurrectionCounts()
         found: list[Anomaly] = []
         undecided: list[str] = []
-        for graph in version_graphs(history).values():
+        for account in accounts_of(history).values():
+            graph = account.graph
             covered = _find_replacing_writes(graph, mode, primaries.get(graph.key, ()))
             counts.covered += len(covered)
             counts.final_reads += graph.final is not None
             if covered and graph.final is None:
                 undecided.append(f"key {graph.key} had no successful final read")
-            wrong = _visible_again(graph, covered, after)
-            if graph.truncated:
-                counts.truncated_anomalies += len(wrong)
-            elif wrong and graph.key in owing:
+            views = _find_old_values(account, covered, after, judges_divergence=judges_divergence)
+            wrong = {id: view for id, view in views.items() if not graph.is_truncated_for(view)}
+            counts.truncated_anomalies += len(views) - len(wrong)
+            if wrong and account.has_pending_hint:
                 undecided.append(f"key {graph.key} shows an old value, but a hint for it was pending")
             else:
-                found += wrong
+                found += (_explain(graph, view, id, covered[id]) for id, view in wrong.items())
         if counts.final_reads == 0:
             undecided = ["no final read succeeded, so the state after recovery is unknown"]
         elif counts.covered == 0:
@@ -93,8 +103,11 @@ def _find_replacing_writes(graph: Graph, mode: str, primaries: Sequence[str]) ->
     return found
 
 
-def _visible_again(graph: Graph, covered: dict[Any, Operation], after: Stage) -> list[Anomaly]:
-    """Finds replaced values that are still visible. Reports each value once, for the first operation that shows it."""
+def _find_old_values(
+    account: Account, covered: dict[Any, Operation], after: Stage, *, judges_divergence: bool
+) -> dict[Any, Operation]:
+    """Returns the replaced values that are still visible, each with the first operation that shows it."""
+    graph = account.graph
     snapshots = [(r.op, list(r.ids)) for r in graph.finals if r.op.value is not None]
     if graph.final is not None:
         snapshots += [
@@ -102,15 +115,19 @@ def _visible_again(graph: Graph, covered: dict[Any, Operation], after: Stage) ->
             for node, o in sorted(after.replicas.items())
             if o.index > graph.final.index
         ]
-    found: dict[Any, Anomaly] = {}
+    found: dict[Any, Operation] = {}
     for op, ids in snapshots:
-        for v in ids:
-            write = covered.get(v)
-            if write is not None and v not in found and write.end < op.index:
-                last = "the last read of the key; after this read, all primary replicas must agree"
-                more = [(graph.final, last)] if op.f != "get" and graph.final is not None else []
-                found[v] = old_value("resurrected", "Old value is back", graph, op, v, write, more)
-    return list(found.values())
+        for id in ids:
+            is_old = id in covered and covered[id].end < op.index
+            if is_old and not (judges_divergence and account.is_only_behind(op, id)):
+                found.setdefault(id, op)
+    return found
+
+
+def _explain(graph: Graph, view: Operation, id: Any, write: Operation) -> Anomaly:
+    last = "the last read of the key; after this read, all primary replicas must agree"
+    more = [(graph.final, last)] if view.f != "get" and graph.final is not None else []
+    return old_value("resurrected", "Old value is back", graph, view, id, write, more)
 
 
 def old_value(

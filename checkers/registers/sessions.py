@@ -123,10 +123,7 @@ class Sessions(Checker):
                 history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope
             )
         for graph in version_graphs(history).values():
-            wrong = Findings(self.rank) if graph.truncated else found
-            _Judge(graph, guarantee, most, counts, wrong, history.once(sessions_of)).run()
-            if graph.truncated:
-                counts.truncated_anomalies += wrong.kinds.total()
+            _Judge(graph, guarantee, most, counts, found, history.once(sessions_of)).run()
         scope = Scope.of_answers(history, "get").counting(counts.reads_judged, "reads")
         return conclude(history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope)
 
@@ -315,6 +312,9 @@ class _Judge:
         """Reports each violation only once."""
         if kind in (*self._guarantee.kinds, "stale-read") and (kind, subject) not in self._reported:
             self._reported.add((kind, subject))
+            if self._graph.is_truncated_for(read):
+                self._counts.truncated_anomalies += 1
+                return
             put = self._graph.puts[id]
             witness = [op.index for op in (read, source, put, later) if op is not None]
             self._found.add(kind, witness, explain_session, kind, read, source, put, later)

@@ -48,8 +48,10 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
     finals: list[Reply] = msgspec.field(default_factory=list[Reply])
     """The successful final reads."""
     final_tried: bool = False
-    truncated: bool = False
-    """Whether the store reported that it had removed entries from the key's vector clock."""
+    settled: Reply | None = None
+    """The last read after a round that had settled. An earlier write that it lacks is lost."""
+    truncated_at: int = NEVER
+    """When the first operation began whose answer says that the key's vector clock has lost entries."""
 
     _closures: dict[frozenset[Any], Set[Any]] = {}
 
@@ -68,8 +70,10 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
             returned = done.value if op.f == "get" else done.meta.get("returned")
             if returned is not None:
                 self.replies.append(Reply(op, tuple(returned)))
+                if op.f == "get" and op.invoke.meta.get("settled"):
+                    self.settled = self.replies[-1]
             if done.meta.get("truncated"):
-                self.truncated = True
+                self.truncated_at = min(self.truncated_at, op.index)
 
     def _add_put(self, op: Operation) -> None:
         id = op.invoke.value
@@ -87,6 +91,15 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
     def final(self) -> Operation | None:
         """The last successful final read."""
         return self.finals[-1].op if self.finals else None
+
+    @property
+    def truncated(self) -> bool:
+        """Whether the store reported that it had removed entries from the key's vector clock."""
+        return self.truncated_at != NEVER
+
+    def is_truncated_for(self, op: Operation) -> bool:
+        """Whether the answer to an operation may come from a vector clock that has lost entries."""
+        return op.end > self.truncated_at
 
     @cached_property
     def acknowledged(self) -> dict[Any, Operation]:
@@ -108,6 +121,11 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
         if held not in self._closures:
             self._closures[held] = self.closure(held)
         return self._closures[held]
+
+    def list_missing(self, visible: Iterable[Any], expired: Set[Any] = frozenset()) -> list[Any]:
+        """Returns the acknowledged puts that are neither visible, nor replaced by a visible one, deleted or expired."""
+        shown, deleted = self.shown_by(visible), self.deleted
+        return [id for id in self.acknowledged if not (id in deleted or id in shown or id in expired)]
 
     def closure(self, starts: Iterable[Any]) -> set[Any]:
         """Returns the given ids and everything that they replaced, directly or indirectly."""

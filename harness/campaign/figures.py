@@ -7,14 +7,15 @@ matter.
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import log, prod, sqrt
 from statistics import NormalDist, fmean, median
 
+from sunder.checkers.figures.counts import add_siblings, add_writes
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.records import Convergence, Figures, Outcome, Reported, Spread, Worse
-from sunder.harness.results.wording import duration
+from sunder.harness.campaign.records import Convergence, Outcome, Reported, Spread, Totals, Worse
+from sunder.harness.results.wording import format_seconds
 
 CONVERGENCE, OUTAGE = "convergence", "the outage after {}"
 """The names of the measures. Each type of fault has an outage of its own."""
@@ -38,7 +39,7 @@ It corresponds to a deviation of about a tenth of each time.
 """
 
 
-def sum_up(jobs: Iterable[Outcome]) -> dict[str, Figures]:
+def sum_up(jobs: Iterable[Outcome]) -> dict[str, Totals]:
     """Returns the figures of each system."""
     by_system = defaultdict[str, list[Outcome]](list)
     for job in jobs:
@@ -46,14 +47,12 @@ def sum_up(jobs: Iterable[Outcome]) -> dict[str, Figures]:
     return {system: _sum_up_system(own) for system, own in sorted(by_system.items())}
 
 
-def _sum_up_system(jobs: Sequence[Outcome]) -> Figures:
-    tally = Counter[str]()
+def _sum_up_system(jobs: Sequence[Outcome]) -> Totals:
     times = defaultdict[str, defaultdict[str, list[float]]](lambda: defaultdict(list))
     # A round in which the replicas never agreed counts with the longest time that any job measured or waited.
     slowest = max((job.convergence[1] for job in jobs if job.convergence), default=0)
     rounds = list[float]()
     for job in jobs:
-        tally.update(job.tally)
         if own := [slowest if each is None else each for each in job.rounds]:
             rounds += own
             times[CONVERGENCE][job.configuration].append(fmean(own))
@@ -61,10 +60,13 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Figures:
             times[OUTAGE.format(fault)][job.configuration].append(seconds)
     never = sum(job.rounds.count(None) for job in jobs)
     rounds = [each for each in rounds if each] or rounds  # after most heals, no replica lacks anything
-    return Figures(
+    return Totals(
         passed=sum(job.verdict is Valid.VALID for job in jobs),
         plain=sum(job.is_plain for job in jobs),
-        tally=dict(tally),
+        writes=add_writes(job.writes for job in jobs),
+        siblings=add_siblings(job.siblings for job in jobs),
+        compared_answers=any(job.compared_answers for job in jobs),
+        members=_sum_up_catchups([each for job in jobs for each in job.catchups]),
         convergence=Convergence(len(rounds), median(rounds), max(rounds), never) if rounds else None,
         outage_seconds=max((each for job in jobs for each in job.outages.values()), default=None),
         spreads={
@@ -72,6 +74,11 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Figures:
             for measure, own in sorted(times.items())
         },
     )
+
+
+def _sum_up_catchups(catchups: Sequence[float | None]) -> Convergence | None:
+    times = [each for each in catchups if each is not None] or [0]
+    return Convergence(len(catchups), median(times), max(times), catchups.count(None)) if catchups else None
 
 
 def _make_spread(seconds: Sequence[float]) -> Spread:
@@ -88,7 +95,7 @@ def _pool(spreads: Sequence[Spread]) -> Spread:
     return Spread(sum(jobs), fmean([each.seconds for each in spreads], jobs), mean, squares)
 
 
-def list_slower(now: Mapping[str, Figures], earlier: Sequence[Reported]) -> Iterator[Worse]:
+def list_slower(now: Mapping[str, Totals], earlier: Sequence[Reported]) -> Iterator[Worse]:
     """Yields the times that are clearly longer than in the `earlier` campaigns, of which the oldest comes first."""
     for system, figures in now.items():
         outages = len(figures.spreads.keys() - {CONVERGENCE})
@@ -111,7 +118,7 @@ def _find_baseline(earlier: Sequence[Reported], system: str, measure: str, name:
     Leaves out campaigns that were themselves reported as slower. If all of them were, uses them all, because the slower
     time is now the normal one.
     """
-    measured = [each for each in earlier if measure in each.figures.get(system, Figures()).spreads]
+    measured = [each for each in earlier if measure in each.figures.get(system, Totals()).spreads]
     recent = measured[-EARLIER_MAX:]
     usual = [each for each in recent if all(worse.name != name for worse in each.worse)]
     spreads = defaultdict[str, list[Spread]](list)
@@ -162,7 +169,3 @@ def _describe(subject: str, old: float, new: float) -> str:
     'convergence takes 4.1 s on average, up from 700 ms'
     """
     return f"{subject} takes {format_seconds(new)} on average, up from {format_seconds(old)}"
-
-
-def format_seconds(seconds: float) -> str:
-    return duration(round(seconds * 1e9))

@@ -14,8 +14,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from sunder.checkers.figures.counts import Figures
 from sunder.checkers.health import errors
-from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.health.steps import family_of
 from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
@@ -43,7 +43,6 @@ from sunder.harness.results.recording import (
 )
 from sunder.harness.results.report import costs
 from sunder.harness.results.running import save_interrupted
-from sunder.harness.results.tally import make_tally, read_measured_agreement
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
@@ -153,7 +152,7 @@ class Job(Task, frozen=True, kw_only=True):
                 lines = dict.fromkeys((*lines, *unusual.list_errors(result.history)), "")
             case Valid.INVALID:
                 pass
-        cost, agreed = costs.read_costs(result.checks), read_measured_agreement(result.checks)
+        cost = costs.read_costs(result.checks)
         return self._make_outcome(
             verdict,
             result.message.removeprefix(f"{verdict}: "),
@@ -170,8 +169,7 @@ class Job(Task, frozen=True, kw_only=True):
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),
             outages=cost.down_seconds if cost else {},
-            tally=make_tally(result.checks),
-            **(_describe_convergence(agreed) if agreed else {}),
+            **_describe_figures(result.figures),
         )
 
     def _make_error(self, name: ErrorName, message: str, error: str, *, is_lost: bool = False) -> Outcome:
@@ -219,17 +217,27 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
     )
 
 
-def _describe_convergence(agreed: Agreement) -> dict[str, Any]:
-    """Returns the convergence fields of an `Outcome`.
+def _describe_figures(figures: Figures) -> dict[str, Any]:
+    """Returns the fields of an `Outcome` that have its figures.
 
     If the next fault came before the replicas agreed, the heal counts with the time until that fault. Leaving it out
     would bias the result, because slow heals are interrupted more often than quick ones.
     """
-    longest = agreed.slower_cut_short.lower if agreed.slower_cut_short else agreed.seconds
-    return {
-        "convergence": (False, agreed.watched_seconds) if longest is None else (True, longest),
-        "rounds": (*(each.upper for each in agreed.rounds), *(each.lower for each in agreed.cut_short)),
-        "came_last": (agreed.slower_cut_short or agreed).came_last,
+    catchups = (each.seconds for own in figures.members.values() for each in own if not each.is_silent)
+    fields = {"writes": figures.writes, "siblings": figures.siblings, "catchups": tuple(catchups)}
+    time = figures.convergence
+    # Replicas that neither agreed nor differed at last have no time, because some of them refused reads.
+    if time is None or (time.seconds is None and not time.curve[-1][1]):
+        return fields
+    longest = time.slower_cut_short.lower if time.slower_cut_short else time.seconds
+    rounds = (*(each.upper for each in time.rounds), *(each.lower for each in time.cut_short))
+    if figures.unrefuted_convergence is None:
+        longest, rounds = None, (*rounds, None)
+    return fields | {
+        "convergence": (False, time.watched_seconds) if longest is None else (True, longest),
+        "rounds": rounds,
+        "came_last": (time.slower_cut_short or time).came_last,
+        "compared_answers": time.source == "answers",
     }
 
 

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import notes
 from sunder.harness.campaign.job import Job
+from sunder.harness.campaign.migrations import migrate
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
 from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_access
 from sunder.history.stored import without_gc
@@ -60,7 +61,7 @@ class Log:
         with _explaining(folder / FILE), without_gc():
             connection.executescript(SCHEMA)
             self.records: list[AnyRecord] = [
-                _DECODER.decode(zlib.decompress(row)) for (row,) in connection.execute(_READ)
+                _DECODER.decode(migrate(zlib.decompress(row))) for (row,) in connection.execute(_READ)
             ]
         self.campaign = max((each.campaign for each in self.records), default=0)
         """The number of the last campaign, or 0."""

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from sunder.checkers.figures.counts import SiblingCounts, WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
@@ -131,8 +132,12 @@ class Outcome(Record, frozen=True, kw_only=True):
     time until then."""
     came_last: str = ""
     """The node and the key that were the last to converge after its slowest heal, in words."""
-    tally: dict[str, int] = {}
-    """Acknowledged and lost writes, siblings, and convergence times (harness/results/tally.py)."""
+    compared_answers: bool = False
+    """Whether its convergence times come only from answers, because its replicas could not be observed."""
+    catchups: tuple[float | None, ...] = ()
+    """How long a member took to catch up, in each comparison of digests. None if it never did."""
+    writes: WriteCounts | None = None
+    siblings: SiblingCounts | None = None
 
     def has_warning(self, template: str) -> bool:
         return is_warning(self.lines.get(template, ""))
@@ -292,16 +297,20 @@ class Convergence(msgspec.Struct, frozen=True):
     """The number of rounds without agreement."""
 
 
-class Figures(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """What the jobs of one system have measured in one campaign."""
 
     passed: int = 0
     """The number of valid jobs."""
     plain: int = 0
     """The number of jobs that count for the rate of a failure."""
-    tally: dict[str, int] = {}
-    """The sum of their tallies."""
+    writes: WriteCounts | None = None
+    siblings: SiblingCounts | None = None
     convergence: Convergence | None = None
+    compared_answers: bool = False
+    """Whether the convergence times of any job come only from answers."""
+    members: Convergence | None = None
+    """The times that members took to catch up."""
     outage_seconds: float | None = None
     """The longest time without service."""
     spreads: dict[str, dict[str, Spread]] = {}
@@ -325,7 +334,7 @@ class Reported(Record, frozen=True, kw_only=True):
     """The ids of the failures that its build has."""
     jobs: dict[Valid, int] = {}
     failpoints: dict[str, int] = {}
-    figures: dict[str, Figures] = {}
+    figures: dict[str, Totals] = {}
     """By the system."""
     worse: tuple[Worse, ...] = ()
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from sunder.checkers.figures.counts import NOTHING_MEASURED, Figures
 from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.obligations import Decision
 from sunder.checkers.verdict import PRECEDENCE, Anomaly, Valid, Verdict
@@ -80,7 +81,18 @@ NO_HISTORY = History(Header(), ())
 NOTHING_RECORDED = Recorded()
 
 
-class Result(Decision, frozen=True, kw_only=True, omit_defaults=True):
+class Judgement(Decision, frozen=True, kw_only=True):
+    """The verdict on one history, and its figures."""
+
+    figures: Figures = NOTHING_MEASURED
+    """The lost writes, the unresolved siblings and the convergence time, as far as they apply to the history."""
+
+    @classmethod
+    def of(cls, decision: Decision, figures: Figures) -> Judgement:
+        return cls(**msgspec.structs.asdict(decision), figures=figures)
+
+
+class Result(Judgement, frozen=True, kw_only=True, omit_defaults=True):
     """The verdict on one history, with its reasons. `str(result)` explains the worst anomaly."""
 
     fingerprints: tuple[str, ...] = ()

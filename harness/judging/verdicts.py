@@ -5,13 +5,15 @@
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from copy import copy
 from typing import NamedTuple
 
 import msgspec
 
 from sunder.checkers import registry, running
+from sunder.checkers.figures.counts import NOTHING_MEASURED
+from sunder.checkers.figures.measure import measure
 from sunder.checkers.health import deviations, gaps
 from sunder.checkers.obligations import (
     HARNESS,
@@ -23,8 +25,9 @@ from sunder.checkers.obligations import (
     obligations,
 )
 from sunder.checkers.registry import CHECKERS, find_checker
-from sunder.checkers.verdict import Anomaly, Checker, Valid, Verdict
+from sunder.checkers.verdict import Anomaly, Checker, OverBudget, Valid, Verdict
 from sunder.harness.common.errors import NoProgress, refuse_unknown
+from sunder.harness.judging.result import Judgement
 from sunder.history.history import History
 from sunder.history.op import FAILURE, NEMESIS, Header
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
@@ -48,7 +51,7 @@ class HarnessError(msgspec.Struct, frozen=True):
 class Judged(NamedTuple):
     """The verdict on a history, and the events that the report needs."""
 
-    decision: Decision
+    decision: Judgement
     history: History
 
 
@@ -60,8 +63,8 @@ def judge(
     error: HarnessError | None = None,
     around: running.Around = nullcontext,
     witnesses: bool = True,
-) -> Decision:
-    """Judges a history by the obligations in its header. Raises UsageError if a name is unknown.
+) -> Judgement:
+    """Judges a history by the obligations in its header, and measures its figures. Raises UsageError if a name is unknown.
 
     `chosen` are the checkers that the user names, as in `with_checkers`. `waived` are further obligations that the user
     waives. `error` is an error of sunder, which the history may lack.
@@ -70,7 +73,10 @@ def judge(
         history, prepare_header(history.header, chosen, waived, is_run=bool(history.phases))
     )
     verdicts = running.check_all(history, select_needed_checkers(history), around=around, witnesses=witnesses)
-    return conclude(history, verdicts, error)
+    decision, figures = conclude(history, verdicts, error), NOTHING_MEASURED
+    with suppress(OverBudget), around("figures"):
+        figures = measure(history, decision.checks)
+    return Judgement.of(decision, figures)
 
 
 def prepare_header(

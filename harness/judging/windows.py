@@ -32,6 +32,8 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
+from sunder.checkers.figures.counts import SiblingCounts, WriteCounts, add_siblings, add_writes
+from sunder.checkers.figures.measure import count_siblings, count_writes, measure_convergence
 from sunder.checkers.obligations import checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.running import check_all, run_checker
@@ -39,6 +41,7 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, mark_met, reason_of
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.health_sample import HealthSample
+from sunder.harness.judging.result import Judgement
 from sunder.harness.judging.verdicts import Judged
 from sunder.history import plural
 from sunder.history.excerpt import Excerpt
@@ -86,7 +89,17 @@ def can_judge_windows(checker: str) -> bool:
 
 
 class _Window:
-    __slots__ = ("answers", "events", "had_companions", "number", "places", "running", "verdicts")
+    __slots__ = (
+        "answers",
+        "events",
+        "had_companions",
+        "number",
+        "places",
+        "running",
+        "siblings",
+        "verdicts",
+        "writes",
+    )
 
     def __init__(self, number: int) -> None:
         self.number = number
@@ -99,6 +112,8 @@ class _Window:
         self.verdicts: dict[str, Verdict] = {}
         """The verdicts on this window that are not valid, by checker."""
         self.had_companions = False
+        self.writes: WriteCounts | None = None
+        self.siblings: SiblingCounts | None = None
 
     def list_places(self) -> list[tuple[int, int]]:
         return [*zip(self.places[::2], self.places[1::2], strict=True)]
@@ -210,7 +225,8 @@ class WindowJudge:
                 self._check(window, self._fetch(window))  # there was no valid window to compare it with
         known = {name: self._sum_up(name) for name in self._checkers}
         observations = _restrict(self._sample.list_observations(), _keys_in(latest))
-        for verdict in check_all(Excerpt(self._header, [*observations, *latest]), names):
+        ending = Excerpt(self._header, [*observations, *latest])
+        for verdict in check_all(ending, names):
             is_partial = verdict.judged and len(self._windows.keys() - {NO_WINDOW}) > LAST_WINDOWS
             earlier = f"{verdict.checker} before the last windows" if is_partial else ""
             not_judged = "; ".join(filter(None, [verdict.not_judged, earlier]))
@@ -226,7 +242,12 @@ class WindowJudge:
         if error or any(verdicts.list_harness_errors(sample)):
             sample = self._illustrate(found)
         decision = verdicts.conclude(sample, found, error)
-        return Judged(decision, self._illustrate(decision.checks))
+        figures = replace(
+            measure_convergence(ending, {each.checker: each for each in decision.checks}),
+            writes=add_writes(each.writes for each in self._windows.values()),
+            siblings=add_siblings(each.siblings for each in self._windows.values()),
+        )
+        return Judged(Judgement.of(decision, figures), self._illustrate(decision.checks))
 
     # Reading
 
@@ -369,6 +390,10 @@ class WindowJudge:
                     self._companions[name] = part.events
             elif verdict.valid is not Valid.UNKNOWN or not self._is_only_idle(name, part):
                 self._note(window, verdict if part is history else _without_stand_ins(history, verdict))
+        judged = {name: verdict for name, (verdict, _) in found.items()}
+        # An auditor's read that looks wrong may only have been stale, so it counts no loss.
+        window.writes = count_writes(ended if window.verdicts.keys().isdisjoint(names) else history, judged)
+        window.siblings = count_siblings(history, judged)
 
     def _cover(self, verdict: Verdict, *, is_counted: bool) -> None:
         """Adds the scope of a valid window to that of the run. A window that is judged again counts once."""

@@ -10,7 +10,7 @@ from sunder.harness.judging.result import Result
 
 FORMAT = "sunder-results"
 
-_ALWAYS = ("version", "verdict", "message", "results", "obligations")
+_ALWAYS = ("version", "verdict", "message", "results", "obligations", "figures")
 
 SAVED = ("format", *_ALWAYS, "seed", "fingerprints", "error")
 """The keys of results.json."""

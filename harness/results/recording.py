@@ -19,6 +19,8 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.figures.counts import NOTHING_MEASURED
+from sunder.checkers.figures.measure import measure
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
@@ -298,6 +300,8 @@ def write_report(
     """
     folder, found = run.folder, run.result
     assert found is not None, run
+    if found.figures == NOTHING_MEASURED and not history.is_excerpt:  # older results have no figures
+        found = msgspec.structs.replace(found, figures=measure(history, found.checks))
     steps = next_steps.after_failure(folder, run.settings, run.environment)
     evidence, texts = read_evidence(run), dict[str, str]()
     if lines := list_lines(evidence.events):

@@ -69,6 +69,15 @@ def duration(ns: float) -> str:
     return f"{amount:.0f} {unit}" if abs(amount) >= 20 else f"{amount:.3g} {unit}"
 
 
+def format_seconds(seconds: float) -> str:
+    """Like `duration`, for a time in seconds.
+
+    >>> format_seconds(0.25), format_seconds(0)
+    ('250 ms', '0 s')
+    """
+    return duration(round(seconds * 1e9)) if seconds else "0 s"
+
+
 def join_items(items: Sequence[str], most: int) -> str:
     """Joins the first `most` items, and says how many more there are.
 

@@ -7,9 +7,11 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.figures.counts import Fate
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import Entry
+from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Longest, Summary
 from sunder.harness.judging import run_files
@@ -31,7 +33,7 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         job = {"job": longest.job.configuration, "seed": longest.job.settings.seed}
         return {"system": longest.system, kind: longest.kind, "seconds": longest.seconds, **job}
 
-    sentences = text.inert(" ".join((text.text(s), *text.list_self_tests(s))))
+    sentences = text.inert(" ".join((text.text(s), *text.list_figures(s), *text.list_self_tests(s))))
     said = cut(" ".join(filter(None, (sentences, page))), text.TEXT_MAX)
     return {
         "text": said,
@@ -54,10 +56,15 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         "unfinished": [{"job": each.configuration, "seed": each.settings.seed} for each in s.unfinished],
         "outages": [describe(each, "fault") for each in s.outages],
         "convergence": [describe(each, "agreed") for each in s.convergence],
-        "tallies": {system: each.tally for system, each in s.figures.items() if each.tally},
+        "figures": {system: _describe_totals(each) for system, each in s.figures.items()},
         "never": text.list_never(s),
         "counts": text.flatten_goals(s),
     }
+
+
+def _describe_totals(totals: Totals) -> dict[str, Any]:
+    names = "writes", "siblings", "convergence", "compared_answers"
+    return {name: msgspec.to_builtins(getattr(totals, name)) for name in names}
 
 
 def _describe_catches(catches: Catches) -> dict[str, Any]:
@@ -138,6 +145,18 @@ def metrics(s: Summary) -> str:
     gauge("bugs", "Bugs and symptoms. Accepted ones are known or muted.", bugs)
     gauge("bug_jobs", "Jobs that show each bug or symptom.", runs)
     gauge("outage_seconds", "Longest time without service after a fault.", outages)
+    writes = {
+        label(system=system, fate=fate): getattr(totals.writes, fate)
+        for system, totals in s.figures.items()
+        for fate in (Fate if totals.writes else ())
+    }
+    gauge("writes", "Acknowledged writes by their fate, such as lost or not_judged.", writes)
+    siblings = {
+        label(system=system, state=state): getattr(totals.siblings, state)
+        for system, totals in s.figures.items()
+        for state in (("unresolved", "excused") if totals.siblings else ())
+    }
+    gauge("siblings", "Values that answers showed twice, or after their replacement.", siblings)
     longest = {own: each.longest_seconds for own, each in times.items()}
     medians = {own: each.median_seconds for own, each in times.items()}
     gauge("convergence_seconds", "Longest time from a heal until all replicas agreed.", longest)

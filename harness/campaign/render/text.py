@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
+from sunder.checkers.figures.counts import Figures
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
@@ -17,10 +18,10 @@ from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.reproduce.conditions import KNOBS
-from sunder.harness.results import run_folder
+from sunder.harness.results import figures, run_folder
 from sunder.harness.results.environment import commit_of
 from sunder.harness.results.next_steps import next_commands
-from sunder.harness.results.wording import cut, join_items
+from sunder.harness.results.wording import cut, format_seconds, join_items
 from sunder.history.limits import printable
 from sunder.history.plural import count
 
@@ -73,6 +74,21 @@ def list_warnings(s: Summary) -> Iterator[str]:
         yield f"Large values may lose data, because {shorten(s.damaged_value)}."
     for each in (each for each in s.catches if each.warning):
         yield _name_system(each, s) + cut(printable(each.warning), 2 * LINE_MAX)
+
+
+def list_figures(s: Summary) -> Iterator[str]:
+    """Yields a sentence with the lost writes, unresolved siblings and convergence time of each system that has any."""
+    for system, totals in s.figures.items():
+        found = figures.describe_figures(Figures(writes=totals.writes, siblings=totals.siblings))
+        if time := totals.convergence:
+            longest = f"within {format_seconds(time.longest_seconds)}"
+            said = f"none after {count(time.never, 'heal')}" if time.never else longest
+            found[figures.CONVERGENCE] = said + (
+                f" ({figures.UNMEASURED})" if totals.compared_answers else ""
+            )
+        if found:
+            said = "; ".join(f"{name}: {value}" for name, value in found.items())
+            yield f"{system}: {said}." if len(s.figures) > 1 else f"{said[0].upper()}{said[1:]}."
 
 
 def list_self_tests(s: Summary) -> list[str]:
@@ -308,7 +324,7 @@ def make_command(entry: Entry, s: Summary) -> str:
 def markdown(s: Summary) -> str:
     """Returns the verdict, the entries and the gaps as Markdown, for the summary of a CI job."""
     lines = [f"# {literal(state(s))}", "", literal(rest(s)), ""]
-    lines += [line for each in list_self_tests(s) for line in (literal(each), "")]
+    lines += [line for each in (*list_figures(s), *list_self_tests(s)) for line in (literal(each), "")]
     for entry in s.entries:
         lines += [f"* **{noun(entry).title()}** {code(entry.id)}: {literal(message(entry).rstrip('.'))}."]
         command, purpose = make_next_command(entry, s)

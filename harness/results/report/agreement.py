@@ -4,10 +4,11 @@ import math
 import statistics
 
 from sunder.checkers.health.agreement import Agreement, Bounds
+from sunder.harness.results.figures import UNMEASURED
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
-from sunder.harness.results.wording import duration
+from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 EXACT_SECONDS = 0.01
@@ -18,27 +19,27 @@ def in_words(time: Agreement) -> str:
     """Describes the convergence time.
 
     >>> from msgspec.structs import replace
-    >>> time = Agreement(seconds=2.5, differed_seconds=2, watched_seconds=3, unit="keys", curve=((2, 4), (3, 0)))
+    >>> time = Agreement(seconds=2.5, differed_seconds=2, watched_seconds=3, unit="keys", curve=((2, 4), (3, 0)), source="digests")
     >>> in_words(time)
     'within 2.5 s of the last heal, but not before 2 s; this compares only quiet replicas'
     >>> time = replace(time, is_quiet=False)
     >>> in_words(replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
-    'not within 3 s of the heal: 4 of the keys still differed (limit: 1 s)'
+    'not within 3 s of the heal: 4 of the keys still differed (limit: 1 s; observed by digests)'
     >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper) for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
     >>> in_words(replace(time, rounds=tuple(rounds)))
-    'within 2.5 s of the heal, but not before 2 s, in the slowest of 3 heals (median: 300 ms)'
+    'within 2.5 s of the heal, but not before 2 s, in the slowest of 3 heals (median: 300 ms; observed by digests)'
     """
-    notes = [] if time.limit_seconds is None else [f"limit: {_text(time.limit_seconds)}"]
+    notes = [] if time.limit_seconds is None else [f"limit: {format_seconds(time.limit_seconds)}"]
     uppers = [each.upper for each in time.rounds if each.upper is not None]
-    left, watched = time.curve[-1][1], _text(time.watched_seconds)
+    left, watched = time.curve[-1][1], format_seconds(time.watched_seconds)
     since, counted = (f"of the last {time.after}", "rounds") if time.is_quiet else ("of the heal", "heals")
     if time.seconds is not None:
-        said = f"within {_text(time.seconds)} {since}"
+        said = f"within {format_seconds(time.seconds)} {since}"
         if 0 < time.differed_seconds < time.seconds - EXACT_SECONDS:
-            said += f", but not before {_text(time.differed_seconds)}"
+            said += f", but not before {format_seconds(time.differed_seconds)}"
         if len(uppers) > 1:
             said += f", in the slowest of {len(time.rounds):,} {counted}"
-            notes.insert(0, f"median: {_text(statistics.median(uppers))}")
+            notes.insert(0, f"median: {format_seconds(statistics.median(uppers))}")
     else:
         said = f"not within {watched} {since}: {left:,} of the {time.unit} still differed"
         said = said if left else f"not confirmed within {watched} {since}"
@@ -49,9 +50,14 @@ def in_words(time: Agreement) -> str:
             f"after {count(len(time.cut_short), 'other heal')}, the next fault began before the replicas agreed"
         )
     if slower := time.slower_cut_short:
-        notes.append(f"one of these took at least {_text(slower.lower)}: {slower.came_last}")
+        notes.append(f"one of these took at least {format_seconds(slower.lower)}: {slower.came_last}")
     said += f"; {time.came_last}" if time.came_last else ""
-    said += "; this compares only quiet replicas" if time.is_quiet else ""
+    if time.source == "answers":
+        said += f"; this compares only answers, which may repair the replicas, so {UNMEASURED}"
+    elif time.is_quiet:
+        said += "; this compares only quiet replicas"
+    else:
+        notes.append(f"observed by {'the ' if time.source == 'change log' else ''}{time.source}")
     return f"{said} ({'; '.join(notes)})" if notes else said
 
 
@@ -69,9 +75,9 @@ def _draw_times(time: Agreement) -> Markup:
     rounds, limit_seconds, counted = time.rounds, time.limit_seconds, "round" if time.is_quiet else "heal"
 
     def make_bar(each: Bounds) -> Bar:
-        said = f"not within {_text(each.lower)}"
+        said = f"not within {format_seconds(each.lower)}"
         if each.upper is not None:
-            said = f"between {_text(each.lower)} and {_text(each.upper)}"
+            said = f"between {format_seconds(each.lower)} and {format_seconds(each.upper)}"
         said += f"; {each.came_last}" if each.came_last else ""
         said += "" if each.siblings is None else f"; keys with siblings: {each.siblings:,}"
         is_late = each.upper is None or each.lower > (limit_seconds or math.inf)
@@ -86,7 +92,7 @@ def _draw_times(time: Agreement) -> Markup:
     legend = f"each {counted}: dark while replicas differed, light until they were seen to agree{siblings}"
     bars = [*map(make_bar, rounds)]
     return draw_bars(
-        f"The convergence time of each {counted}", bars, _text, legend=legend, limit=limit_seconds
+        f"The convergence time of each {counted}", bars, format_seconds, legend=legend, limit=limit_seconds
     )
 
 
@@ -129,12 +135,8 @@ def _draw_curve(time: Agreement) -> Markup:
             y=BOTTOM + 18,
             text_anchor="middle",
         ),
-        el("text", _text(end), x=RIGHT, y=BOTTOM + 18, text_anchor="middle"),
+        el("text", format_seconds(end), x=RIGHT, y=BOTTOM + 18, text_anchor="middle"),
         None if time.seconds is None else mark(time.seconds, "agreed", TOP + 40, "axis"),
         None if time.limit_seconds is None else mark(time.limit_seconds, "limit", TOP - 8, "limit"),
         kind="agreement",
     )
-
-
-def _text(seconds: float) -> str:
-    return duration(round(seconds * 1e9))

@@ -14,9 +14,8 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
 from sunder.harness.judging.summary import Fact, group_obligations, list_limits, list_scope, select_facts
-from sunder.harness.results import tally
+from sunder.harness.results.figures import describe_figures
 from sunder.harness.results.report import agreement, costs
-from sunder.harness.results.wording import duration
 from sunder.history import capture, plural
 from sunder.history.controls import list_controls
 from sunder.history.durations import duration_seconds
@@ -28,14 +27,11 @@ ERROR_MAX, CLUES_MAX = 100, 2
 
 def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
-    measured, time = measure_data(result), tally.read_agreement(result.checks)
-    if "convergence" in measured and time and (last := (time.slower_cut_short or time).came_last):
-        measured["convergence"] += f" ({last})"
-    data = "data", "; ".join(f"{name}: {value}" for name, value in measured.items())
+    data = "data", "; ".join(f"{name}: {value}" for name, value in describe_figures(result.figures).items())
     if result.verdict is Valid.INVALID:
         return select_facts([data, *(("clue", text) for text in list_clues(result))])
     limits = list_limits(result, result.history)
-    return select_facts([data, *limits]) if result.verdict is Valid.VALID else limits
+    return select_facts([data, *limits] if result.verdict is Valid.VALID else [*limits, data])
 
 
 def list_clues(result: Result) -> list[str]:
@@ -61,7 +57,7 @@ def list_clues(result: Result) -> list[str]:
 def list_details(result: Result) -> list[Fact]:
     """Returns all other facts."""
     history, checks = result.history, result.checks
-    cost, time = costs.read_costs(checks), tally.read_agreement(checks)
+    cost, time = costs.read_costs(checks), result.figures.unrefuted_convergence
     return select_facts(
         [
             *_count_kinds(result),
@@ -81,30 +77,6 @@ def list_details(result: Result) -> list[Fact]:
             ("agreed", agreement.in_words(time) if time else ""),
         ]
     )
-
-
-def measure_data(result: Result) -> dict[str, str]:
-    """Returns the lost writes, the unresolved siblings and the convergence time of a store with quorums, if known."""
-    if not result.history.header.has_quorums:
-        return {}
-    counted, found = (
-        tally.make_tally(v for v in result.checks if v.valid is not Valid.UNKNOWN),
-        dict[str, str](),
-    )
-    if "acknowledged writes" in counted:
-        found["lost writes"] = f"{counted.get('lost writes', 0):,} of {counted['acknowledged writes']:,}"
-    if "unresolved siblings" in counted:
-        found["unresolved siblings"] = f"{counted['unresolved siblings']:,}"
-    if time := tally.read_agreement(result.checks):
-        never = f"not within {duration(time.watched_seconds * 1e9)}"
-        found["convergence"] = never if time.seconds is None else f"within {duration(time.seconds * 1e9)}"
-        if slower := time.slower_cut_short:
-            found["convergence"] = f"at least {duration(slower.lower * 1e9)}"
-        elif time.is_quiet:
-            found["convergence"] += " (quiet replicas)"
-    elif any(v.fails for v in result.checks if v.checker == "convergence"):
-        found["convergence"] = "broken"
-    return found
 
 
 def _count_kinds(result: Result) -> Iterator[Fact]:

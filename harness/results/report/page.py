@@ -14,8 +14,8 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.judging.summary import Fact
-from sunder.harness.results import tally
 from sunder.harness.results.environment import describe_revision
+from sunder.harness.results.figures import describe_figures
 from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report import (
     agreement,
@@ -27,7 +27,7 @@ from sunder.harness.results.report import (
     selection,
 )
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
-from sunder.harness.results.report.facts import list_details, list_main, measure_data
+from sunder.harness.results.report.facts import list_details, list_main
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,
@@ -122,8 +122,8 @@ def render(
             () if worst else faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             join(
-                agreement.chart(time) if (time := tally.read_agreement(verdicts)) else None,
-                progress.chart(members) if (members := tally.read_progress(verdicts)) else None,
+                agreement.chart(time) if (time := result.figures.unrefuted_convergence) else None,
+                progress.chart(result.figures.members) if result.figures.members else None,
             ),
             run.shown_faults,
         ),
@@ -177,7 +177,7 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str
         el("h1", format_message(_capital(headline)) or "No reason was given"),
         el("p", el("b", f"{sabotage}."), class_="notice") if sabotage else None,
         el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
-        facts(data) if (data := measure_data(result)) else None,
+        facts(data) if (data := describe_figures(result.figures)) else None,
         None if worst else _list_facts(each for each in list_main(result) if each[0] != "data"),
         id="verdict",
         class_=f"verdict tone-{result.verdict}",

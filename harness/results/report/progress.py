@@ -6,7 +6,7 @@ from sunder.checkers.health.digests import Catchup
 from sunder.harness.results.report.charts.bars import LEFT, RIGHT, WIDTH
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
-from sunder.harness.results.wording import duration
+from sunder.harness.results.wording import format_seconds
 
 TOP, SWIMLANE, GAP = 24, 36, 10
 """Where the first member's swimlane begins, the height of a swimlane, and the space between two."""
@@ -44,7 +44,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
         width = max(1 if each.seconds == 0 else 3, round(x(_find_seconds(each)) - LEFT, 1))
         kind = "late" if each.seconds is None else "behind" if each.seconds else "upper"
         shape = el("path", d=f"M{x(each.at_seconds)} {top}h{width}v{SWIMLANE}h-{width}Z", class_=kind)
-        return el("g", el("title", f"At {_text(each.at_seconds)}, {node} {_describe(each)}"), shape)
+        return el("g", el("title", f"At {format_seconds(each.at_seconds)}, {node} {_describe(each)}"), shape)
 
     node, slowest = max(
         ((node, each) for node, own in progress.items() for each in own),
@@ -62,7 +62,7 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
             el("text", f"dark while the member was behind{line}", x=LEFT, y=12),
             *(draw_swimlane(TOP + (SWIMLANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
             el("text", "0", x=LEFT, y=bottom + 8),
-            el("text", _text(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
+            el("text", format_seconds(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
             kind="agreement",
         ),
     )
@@ -76,8 +76,4 @@ def _find_seconds(each: Catchup) -> float:
 def _describe(each: Catchup) -> str:
     if each.seconds is None:
         return "gave no digest" if each.is_silent else "still differed from the others at the end"
-    return f"caught up within {_text(each.seconds)}" if each.seconds else "was up to date"
-
-
-def _text(seconds: float) -> str:
-    return duration(round(seconds * 1e9))
+    return f"caught up within {format_seconds(each.seconds)}" if each.seconds else "was up to date"

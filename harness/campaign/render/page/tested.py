@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cache
-from itertools import product
 from typing import Any
 
 from msgspec.structs import replace
@@ -15,15 +15,15 @@ from sunder.harness.campaign import coverage
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.campaign.render.page.functions import render_unreached
 from sunder.harness.campaign.render.page.links import link_job, locate_report
-from sunder.harness.campaign.render.page.measures import format_duration
 from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
 from sunder.harness.reproduce.determinism import SAME
-from sunder.harness.results import run_folder, tally
+from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import next_commands
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar, draw_bars
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import format_message, heading, labelled, more, table
+from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40
@@ -32,10 +32,8 @@ JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40
 CHART_WIDTH, CHART_MARGIN = 376, 6
 """Three charts fit beside each other, and one fits on a phone."""
 
-HISTOGRAMS = {
-    tally.ROUNDS: ("Heals", "by convergence time, in seconds"),
-    tally.MEMBERS: ("Members", "by the time to catch up, in seconds"),
-}
+BOUNDS_SECONDS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 60)
+"""In a histogram, each time counts for the first of these bounds that it does not exceed."""
 
 
 def render(s: Summary) -> Markup:
@@ -114,22 +112,38 @@ def _list_goals(goals: Sequence[Markup]) -> Markup:
 
 
 def _describe_outage(outage: Longest) -> dict[str, str]:
-    seconds = link_job(format_duration(outage.seconds), outage.job) if outage.seconds else "—"
+    seconds = link_job(format_seconds(outage.seconds), outage.job) if outage.seconds else "—"
     return {"System": outage.system, "Fault": str(outage.kind), "Longest outage": seconds}
 
 
 def _draw_times(s: Summary) -> Iterator[Markup]:
-    """Yields histograms of the times of all rounds and members."""
-    *usual, last = tally.BOUNDS_SECONDS
-    buckets = {**{f"{seconds:g}": seconds for seconds in usual}, f">{usual[-1]}": last, "∞": None}
-    for (system, own), (kind, (title, legend)) in product(s.figures.items(), HISTOGRAMS.items()):
-        bars = list[Bar]()
-        for label, seconds in buckets.items():
-            number = own.tally.get(name := tally.name_bucket(kind, seconds), 0)
-            style, top = "lower" if seconds else "late", f"{number:,}" if number else ""
-            bars.append(Bar(f"{name.replace(kind, title)}: {number:,}", number, number, [label], style, top))
-        if any(each.upper for each in bars):
-            yield draw_chart(f"{title} of {system}", legend, bars, "{:,.0f}".format)
+    """Yields histograms of the times of all heals and members."""
+    for system in s.figures:
+        jobs = [job for job in s.jobs if job.settings.system == system]
+        if heals := [each for job in jobs for each in job.rounds]:
+            yield _draw_histogram("Heals", system, "by convergence time, in seconds", heals)
+        if catchups := [each for job in jobs for each in job.catchups]:
+            yield _draw_histogram("Members", system, "by the time to catch up, in seconds", catchups)
+
+
+def _draw_histogram(title: str, system: str, legend: str, times: Sequence[float | None]) -> Markup:
+    """A time of None stands for never."""
+    buckets = [(f"{each:g}", f"within {each:g} s") for each in BOUNDS_SECONDS]
+    buckets += [
+        (f">{BOUNDS_SECONDS[-1]}", f"after more than {BOUNDS_SECONDS[-1]} s"),
+        ("∞", "without agreement"),
+    ]
+    never = len(buckets) - 1
+    counts = Counter(never if each is None else bisect_left(BOUNDS_SECONDS, each) for each in times)
+
+    def make_bar(at: int, label: str, words: str) -> Bar:
+        number, style = counts[at], "late" if at == never else "lower"
+        return Bar(
+            f"{title} {words}: {number:,}", number, number, [label], style, f"{number:,}" if number else ""
+        )
+
+    bars = [make_bar(at, *each) for at, each in enumerate(buckets)]
+    return draw_chart(f"{title} of {system}", legend, bars, "{:,.0f}".format)
 
 
 def list_jobs(s: Summary) -> lists.List:

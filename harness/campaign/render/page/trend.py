@@ -7,21 +7,16 @@ from typing import NamedTuple
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
-from sunder.harness.campaign.records import Figures
+from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
-from sunder.harness.campaign.render.page.measures import (
-    COUNTED,
-    DOWNTIME,
-    format_duration,
-    format_longest,
-    read_count,
-)
+from sunder.harness.campaign.render.page.measures import DOWNTIME, LOST, SIBLINGS, format_longest, read_counts
 from sunder.harness.campaign.render.page.tested import CHART_WIDTH, describe_counts, draw_chart, fold
 from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import titled_section
+from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 RECENT, CAMPAIGNS_MAX = 30, 366
@@ -131,7 +126,7 @@ def _read_verdict(night: Night) -> Point:
 
 
 def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
-    figures = [each.report.figures.get(system, Figures()) for each in nights]
+    figures = [each.report.figures.get(system, Totals()) for each in nights]
 
     def mark_worse(measure: str, points: Iterator[Point]) -> list[Point]:
         marked = list[Point]()
@@ -141,31 +136,31 @@ def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
             marked.append(worse if is_worse else point)
         return marked
 
-    for title in COUNTED:
-        points = [_read_count(read_count(each, title)) for each in figures]
+    for title in (LOST, SIBLINGS):
+        points = [_read_count(read_counts(each)[title]) for each in figures]
         yield Series(title, "in all jobs", _format_count, points)
     times = mark_worse(CONVERGENCE, map(_read_convergence, figures))
-    yield Series("Convergence time", "lower part: median; whole bar: longest", format_duration, times)
+    yield Series("Convergence time", "lower part: median; whole bar: longest", format_seconds, times)
     outages = mark_worse(OUTAGE.format(""), map(_read_outage, figures))
-    yield Series(DOWNTIME, "the time in which no client was served", format_duration, outages)
+    yield Series(DOWNTIME, "the time in which no client was served", format_seconds, outages)
 
 
 def _read_count(number: int | None) -> Point:
     return Point() if number is None else Point(f"{number:,}", number, number, f"{number:,}", "late")
 
 
-def _read_convergence(figures: Figures) -> Point:
+def _read_convergence(figures: Totals) -> Point:
     if (time := figures.convergence) is None:
         return Point()
-    words = f"median {format_duration(time.median_seconds)}, longest {format_longest(time)}"
+    words = f"median {format_seconds(time.median_seconds)}, longest {format_longest(time)}"
     words += f", no agreement after {count(time.never, 'heal')}" if time.never else ""
     return Point(words, time.median_seconds, time.longest_seconds, format_longest(time))
 
 
-def _read_outage(figures: Figures) -> Point:
+def _read_outage(figures: Totals) -> Point:
     if (seconds := figures.outage_seconds) is None:
         return Point()
-    return Point(format_duration(seconds), seconds, seconds, format_duration(seconds))
+    return Point(format_seconds(seconds), seconds, seconds, format_seconds(seconds))
 
 
 def _format_count(number: float) -> str:

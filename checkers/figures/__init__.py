@@ -1,0 +1,35 @@
+"""The three figures of a run: lost writes, unresolved siblings, and the time to converge. This page is their policy.
+
+Each key has one account, on its graph of versions (account.py), or on the order of its writes if it is a plain register
+(plain.py). The checkers `lost_writes`, `siblings` and `resurrection` explain what the account says. `measure`
+(measure.py) adds the accounts up to `Figures` (counts.py). Campaigns add these up, and all other code only prints them.
+
+Writes
+    Each acknowledged write has exactly one `Fate`. It is lost if the last view of its key shows neither its value, nor
+    a write, a delete or an expiry that explains its absence. A stale answer alone proves no loss.
+
+    The last view (ending.py) is what the replicas held at the end, or else the final reads. If a run ended before
+    both, it is the last read after a round that had settled, and only earlier writes are judged. A write without a
+    view is not judged. Neither is a missing write that may still exist, for example in a pending hint.
+
+    A loss that the guarantee allows is no anomaly, but it is a loss in the figure. With last-write-wins, a write is
+    lost if it began after all surviving writes had ended. In sets and carts, each write carries all earlier elements,
+    so the figure counts the added elements instead.
+
+Siblings
+    A value is unresolved if an answer shows it twice, or beside a value that replaced it, or if the final read still
+    shows it among siblings after an acknowledged write has replaced it. The figure counts each value once.
+
+    A database may report that it has truncated the vector clock of a key. That excuses a replaced value in the answers
+    from then on. It excuses no earlier answer, and no duplicate. Excused values stand beside the figure. If most
+    answers after a truncation need the excuse, the run proves nothing about siblings.
+
+Old values
+    A replaced value is resurrected if it is there at the end. But a replica that never got the newer value, while
+    another one has it, has diverged: no value came back.
+
+Convergence
+    The time begins with each heal after which no harm hinders replication. checkers/health/agreement.py says how it is
+    observed. The figure is the slowest heal, and says so if only answers were compared. No time is given if an anomaly
+    refutes that the replicas agreed.
+"""

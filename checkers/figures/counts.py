@@ -1,0 +1,112 @@
+"""The values of the three figures. Results and campaign logs store them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from enum import StrEnum
+from typing import Annotated
+
+import msgspec
+from msgspec.structs import astuple, replace
+
+from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.health.digests import Catchup
+
+Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
+
+
+class Fate(StrEnum):
+    """What became of an acknowledged write."""
+
+    KEPT = "kept"
+    REPLACED = "replaced"
+    DELETED = "deleted"
+    EXPIRED = "expired"
+    LOST = "lost"
+    NOT_JUDGED = "not_judged"
+
+
+class WriteCounts(msgspec.Struct, frozen=True):
+    """The number of acknowledged writes with each fate."""
+
+    kept: Count = 0
+    replaced: Count = 0
+    deleted: Count = 0
+    expired: Count = 0
+    lost: Count = 0
+    not_judged: Count = 0
+    elements: Count = 0
+    """How many of all these writes are elements that were added to a set or a cart."""
+
+    @classmethod
+    def of(cls, fates: Iterable[Fate], *, are_elements: bool = False) -> WriteCounts:
+        counted = Counter(fates)
+        return cls(*(counted[fate] for fate in Fate), elements=counted.total() if are_elements else 0)
+
+    @property
+    def judged(self) -> int:
+        return self.kept + self.replaced + self.deleted + self.expired + self.lost
+
+    @property
+    def acknowledged(self) -> int:
+        return self.judged + self.not_judged
+
+    def __add__(self, other: WriteCounts) -> WriteCounts:
+        return WriteCounts(*map(sum, zip(astuple(self), astuple(other), strict=True)))
+
+
+class SiblingCounts(msgspec.Struct, frozen=True):
+    """What the answers have shown about siblings."""
+
+    unresolved: Count = 0
+    """The values that an answer showed twice, or although they had been replaced."""
+    excused: Count = 0
+    """The replaced values that answers showed only after the vector clock of their key was truncated."""
+    answers: Count = 0
+    answers_truncated: Count = 0
+    """The answers that came after such a truncation."""
+    answers_excused: Count = 0
+    """Those of them that showed a replaced value."""
+    keys: Count = 0
+    """The keys that ended with several values. That is right if the values were written concurrently."""
+    most: Count = 0
+    """The most values in one answer."""
+
+    def __add__(self, other: SiblingCounts) -> SiblingCounts:
+        sums = SiblingCounts(*map(sum, zip(astuple(self), astuple(other), strict=True)))
+        return replace(sums, most=max(self.most, other.most))
+
+
+class Figures(msgspec.Struct, frozen=True, kw_only=True):
+    """What a run has done to the data. A figure is None if it does not apply, or was not measured."""
+
+    writes: WriteCounts | None = None
+    siblings: SiblingCounts | None = None
+    convergence: Agreement | None = None
+    """The time after the slowest heal, with the bounds of all heals."""
+    diverged: bool = False
+    """Whether an anomaly shows that the replicas differ for good. `convergence` then has only what was measured."""
+    members: dict[str, list[Catchup]] = {}
+    """How each member caught up with the others, in each comparison of their digests."""
+
+    @property
+    def unrefuted_convergence(self) -> Agreement | None:
+        """The convergence time, unless the replicas seemed to agree although they have diverged."""
+        time = self.convergence
+        return None if time and time.seconds is not None and self.diverged else time
+
+
+NOTHING_MEASURED = Figures()
+
+
+def add_writes(counts: Iterable[WriteCounts | None]) -> WriteCounts | None:
+    """Returns the sum of the counts that exist, or None if there are none."""
+    known = [each for each in counts if each is not None]
+    return sum(known, WriteCounts()) if known else None
+
+
+def add_siblings(counts: Iterable[SiblingCounts | None]) -> SiblingCounts | None:
+    """Returns the sum of the counts that exist, or None if there are none."""
+    known = [each for each in counts if each is not None]
+    return sum(known, SiblingCounts()) if known else None

@@ -1,0 +1,114 @@
+"""The part of a key's account that finds the values which answers should not have shown beside others."""
+
+from collections import Counter
+from collections.abc import Sequence
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from sunder.checkers.figures.counts import SiblingCounts
+from sunder.checkers.health.restore import Restored, restores
+from sunder.checkers.registers.version_graph import Graph, Reply
+from sunder.history.history import History, Operation
+
+
+class FalsePair(NamedTuple):
+    """Two siblings of which one had replaced the other, and the first reply that showed both."""
+
+    reply: Reply
+    write: Any
+    ancestor: Any
+
+
+class SiblingAudit:
+    """Examines each reply of one key on its own, because a coordinator may answer before a newer write has arrived."""
+
+    def __init__(self, history: History, graph: Graph, *, has_pending_hint: bool) -> None:
+        self._graph = graph
+        self.several = [reply for reply in graph.replies if len(reply.ids) > 1]
+        """The replies with siblings."""
+        self.false_pairs: list[FalsePair] = []
+        self.left: dict[Any, Operation] = {}
+        """The siblings in the last final read that an acknowledged write had replaced, each with that write."""
+        self.is_waiting = False
+        """Whether the last final read shows such a sibling, but a pending hint may still resolve it."""
+        self._excused = set[Any]()
+        self._excused_replies = set[int]()
+        self._find_false_pairs(history.once(restores))
+        # If the final reads differ, a replica is merely lagging, and the checker `convergence` judges that.
+        agreed = history.header.has_quorums or len({frozenset(read.ids) for read in graph.finals}) == 1
+        self._ends_with_siblings = agreed and bool(graph.finals) and len(graph.finals[-1].ids) > 1
+        if self._ends_with_siblings:
+            self._find_left(graph.finals[-1], has_pending_hint=has_pending_hint)
+
+    def _find_false_pairs(self, restored: Sequence[Restored]) -> None:
+        graph = self._graph
+        covers, known, before = graph.descent, set[tuple[Any, Any]](), set[Any]()
+        for reply in self.several:
+            if not (ancestors := covers.find_replaced(reply.ids, reply.ids)):
+                continue
+            if graph.is_truncated_for(reply.op):
+                self._excuse(reply, ancestors)
+                continue
+            here = set(reply.ids)
+            new = here - before  # the others were in the previous reply, so they are already compared
+            before = here
+            for ancestor in ancestors:
+                for write in here if ancestor in new else new:
+                    pair = write, ancestor
+                    if pair not in known and covers(*pair) and not _is_forgotten(graph, *pair, restored):
+                        known.add(pair)
+                        self.false_pairs.append(FalsePair(reply, *pair))
+
+    def _find_left(self, final: Reply, *, has_pending_hint: bool) -> None:
+        """Leaves out the values whose successor is in the read too, because these are false pairs."""
+        graph = self._graph
+        known = [id for id in dict.fromkeys(final.ids) if id in graph.puts]
+        paired = {*graph.descent.find_replaced(known, known)}
+        writes = ((id, graph.replacing_writes.get(id)) for id in known if id not in paired)
+        left = {id: write for id, write in writes if write is not None and write.end < final.op.index}
+        if left and graph.is_truncated_for(final.op):
+            self._excuse(final, [*left])
+        elif has_pending_hint:
+            self.is_waiting = bool(left)
+        else:
+            self.left = left
+
+    def _excuse(self, reply: Reply, ids: Sequence[Any]) -> None:
+        self._excused.update(ids)
+        self._excused_replies.add(reply.op.index)
+
+    @cached_property
+    def counts(self) -> SiblingCounts:
+        graph = self._graph
+        unresolved = {*self.left, *(pair.ancestor for pair in self.false_pairs)}
+        for reply in self.several:
+            if len(set(reply.ids)) < len(reply.ids):
+                unresolved.update(id for id, times in Counter(reply.ids).items() if times > 1)
+        truncated = (reply for reply in graph.replies if graph.is_truncated_for(reply.op))
+        return SiblingCounts(
+            unresolved=len(unresolved),
+            excused=len(self._excused - unresolved),
+            answers=len(graph.replies),
+            answers_truncated=sum(1 for _ in truncated) if graph.truncated else 0,
+            answers_excused=len(self._excused_replies),
+            keys=int(self._ends_with_siblings),
+            most=max((len(reply.ids) for reply in self.several or graph.replies), default=0),
+        )
+
+
+def _is_forgotten(graph: Graph, write: Any, ancestor: Any, restored: Sequence[Restored]) -> bool:
+    """Whether a restore may have undone the intermediate writes through which `write` replaced `ancestor`.
+
+    A client keeps its context across a restore. The database then cannot know what an undone write had replaced.
+    """
+    covers = graph.descent
+    return ancestor not in graph.contexts[write] and any(
+        each.backup_begin < put.end
+        and put.index < each.end
+        and covers(write, value)
+        and covers(value, ancestor)
+        for each in restored
+        if graph.puts[ancestor].index < each.backup_end and each.begin < graph.puts[write].end
+        for value, put in graph.puts.items()
+        if value not in (write, ancestor)
+    )

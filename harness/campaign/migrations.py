@@ -1,0 +1,55 @@
+"""Reads the records that earlier releases have written to the log of a campaign."""
+
+import re
+from statistics import median
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.verdict import Valid
+
+_TALLY = msgspec.msgpack.encode("tally")
+_MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
+
+
+def migrate(content: bytes) -> bytes:
+    """Returns an encoded record in today's form. Raises msgspec.DecodeError if it is damaged."""
+    if _TALLY not in content:
+        return content
+    record = msgspec.msgpack.decode(content, type=dict[str, Any])
+    if tally := record.pop("tally", None):
+        record |= _convert_counts(tally, is_judged=record.get("verdict") == Valid.VALID)
+        record["catchups"] = _list_catchups(tally)
+    for totals in record.get("figures", {}).values():
+        tally = totals.pop("tally", {})
+        totals.update(_convert_counts(tally, is_judged=False))
+        if catchups := _list_catchups(tally):
+            times = [each for each in catchups if each is not None] or [0]
+            totals["members"] = {
+                "rounds": len(catchups),
+                "median_seconds": median(times),
+                "longest_seconds": max(times),
+                "never": catchups.count(None),
+            }
+    return msgspec.msgpack.encode(record)
+
+
+def _convert_counts(tally: dict[str, int], *, is_judged: bool) -> dict[str, Any]:
+    """A tally had numbers by name. It did not say how many writes were judged, but in a valid job all of them were."""
+    found: dict[str, Any] = {}
+    if "acknowledged writes" in tally:
+        lost = tally.get("lost writes", 0)
+        rest = max(0, tally["acknowledged writes"] - lost)
+        found["writes"] = {"lost": lost, "kept" if is_judged else "not_judged": rest}
+    if "keys with siblings" in tally:
+        found["siblings"] = {
+            "unresolved": tally.get("unresolved siblings", 0),
+            "keys": tally["keys with siblings"],
+        }
+    return found
+
+
+def _list_catchups(tally: dict[str, int]) -> list[float | None]:
+    """A tally counted the members by an upper bound of their time."""
+    buckets = ((_MEMBERS.fullmatch(name), count) for name, count in tally.items())
+    return [float(found[1]) if found[1] else None for found, count in buckets if found for _ in range(count)]
