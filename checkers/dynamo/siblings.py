@@ -18,8 +18,9 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, conclude, duplicates
 from sunder.history.history import History, Operation
 
-EXCUSED_ANSWERS_MIN = 50
-"""Fewer excused answers never leave the verdict open, because one lagging replica can cause as many."""
+EXCUSED_VALUES_MIN, EXCUSED_SHARE_MIN = 8, 0.25
+"""A truncation explains that an old value returns now and then, from a replica that has lagged. It does not explain
+this many values, if they are in this share of the answers after it."""
 
 
 class ReplyCounts(msgspec.Struct):
@@ -57,7 +58,7 @@ class Siblings(Checker):
         ]
         if not total.answers:
             undecided.append("no reply contained values")
-        elif total.answers_excused >= max(EXCUSED_ANSWERS_MIN, total.answers_truncated // 2 + 1):
+        elif _is_excused_too_often(total):
             undecided.append(
                 f"{total.answers_excused:,} of the {total.answers_truncated:,} answers after a truncation of a vector "
                 f"clock show a replaced value, with up to {total.most} siblings; a truncation excuses that, so the run "
@@ -74,6 +75,11 @@ class Siblings(Checker):
         return conclude(history, self, found, undecided, counts=counts, scope=scope)
 
 
+def _is_excused_too_often(total: SiblingCounts) -> bool:
+    is_routine = total.answers_excused >= EXCUSED_SHARE_MIN * total.answers_truncated
+    return 2 * total.answers_excused > total.answers or (is_routine and total.excused >= EXCUSED_VALUES_MIN)
+
+
 def _explain_account(account: Account, siblings_max: int | None, found: Findings) -> None:
     graph, audit = account.graph, account.siblings
     found.include(duplicates(((each.op, each.ids) for each in audit.several), graph.puts, "sibling"))
@@ -82,7 +88,7 @@ def _explain_account(account: Account, siblings_max: int | None, found: Findings
         found.add("false-concurrency", witness, _explain_false_siblings, graph, reply, write, ancestor)
     found.include(_explain_unresolved(graph, id, write) for id, write in audit.left.items())
     if siblings_max and (crowded := [each for each in audit.several if len(each.ids) > siblings_max]):
-        found.include([_explain_too_many(crowded[0], siblings_max)])
+        found.include([_explain_too_many(graph, crowded[0], siblings_max)])
 
 
 def _explain_false_siblings(graph: Graph, reply: Reply, write: Any, ancestor: Any) -> Anomaly:
@@ -115,10 +121,11 @@ def _explain_unresolved(graph: Graph, id: Any, write: Operation) -> Anomaly:
     return old_value("unresolved", "Unresolved sibling", graph, final.op, id, write, others[:1])
 
 
-def _explain_too_many(reply: Reply, siblings_max: int) -> Anomaly:
+def _explain_too_many(graph: Graph, reply: Reply, siblings_max: int) -> Anomaly:
     op, count = reply.op, len(reply.ids)
     message = (
         f"Too many siblings: {op.f} of {op.key} (event {op.index}) returned {count} values, "
         f"but the database guarantees at most {siblings_max}"
     )
-    return anomaly("too-many", op.key, message, [(op, f"returned {count} values")])
+    puts = ((graph.puts[id], f"wrote {id}") for id in reply.ids[: siblings_max + 1] if id in graph.puts)
+    return anomaly("too-many", op.key, message, [(op, f"returned {count} values"), *puts])

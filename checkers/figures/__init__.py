@@ -22,7 +22,7 @@ Siblings
 
     A database may report that it has truncated the vector clock of a key. That excuses a replaced value in the answers
     from then on. It excuses no earlier answer, and no duplicate. Excused values stand beside the figure. If most
-    answers after a truncation need the excuse, the run proves nothing about siblings.
+    answers need the excuse, or if replaced values return routinely after a truncation, the obligation is open.
 
 Old values
     A replaced value is resurrected if it is there at the end. But a replica that never got the newer value, while

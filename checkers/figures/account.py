@@ -139,6 +139,8 @@ class Account:
                 for seen in self._ending.stages
             ]
             return all(holds.get(node or "") and not all(holds.values()) for holds in stages)
+        if self._history.header.has_quorums:  # its final reads ask all primary replicas
+            return False
         is_split = any(id not in read.ids and read.op.node != node for read in graph.finals)
         is_recorded = graph.key in self._history.once(_find_differing_keys)
         return is_split and is_recorded and not self._has_dropped(node, id)

@@ -44,7 +44,13 @@ All of them are read at the end.
 OPERATIONS_PER_KEY_MIN = 4
 
 SAME_KEYS_SECONDS_MAX = 30
-"""In a longer run, keys retire if their values keep growing."""
+"""In a longer run, keys retire if their values or their vector clocks keep growing."""
+
+CLOCK_SECONDS = 8
+"""About how long such a run uses a key with a vector clock.
+
+Each restart may add an entry to the clock, and a truncated clock excuses old siblings. The lasting keys still test that.
+"""
 
 SAMPLE_KEYS = 3_000
 """If 1 % of all keys are lost, a sample of this size misses the loss less than once in 10^13 runs."""
@@ -88,8 +94,14 @@ def choose_lifetime(test: Test, last_fault: Callable[[], object], *, is_judged_l
         return replace(usual, epoch=last_fault) if test.pace.renews_keys else usual
     if is_judged_live:
         return usual
-    grows = any(part.values_grow for part in parts)
-    return Lifetime(operations_max=most) if grows and test.time_seconds > SAME_KEYS_SECONDS_MAX else None
+    if test.time_seconds <= SAME_KEYS_SECONDS_MAX:
+        return None
+    if any(part.values_grow for part in parts):
+        return Lifetime(operations_max=most)
+    if Checks.of(test.database).guarantees_by_checker(test.workload).get("siblings"):
+        planned = int(min(test.rate, USUAL_RATE_MAX) * CLOCK_SECONDS)
+        return Lifetime(operations_max=min(most, max(least, planned)))
+    return None
 
 
 def _hides_lost_writes(test: Test, workload: Workload) -> bool:

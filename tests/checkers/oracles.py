@@ -89,8 +89,10 @@ def _finals(history: History, key: Any) -> list[tuple[Operation, list[Any]]]:
     return [(o, ids) for o, ids in _replies(history, key) if o.f == "get" and o.invoke.meta.get("final")]
 
 
-def _truncated(history: History, key: Any) -> bool:
-    return any(o.type == "ok" and o.meta.get("truncated") for o in history.client if o.key == key)
+def _truncated(history: History, key: Any, answer: Operation | None = None) -> bool:
+    """Whether an operation has reported a truncation. With an `answer`, it must have begun before that one ended."""
+    ops = (o for o in history.client if o.key == key and (answer is None or o.index < answer.end))
+    return any(o.type == "ok" and o.meta.get("truncated") for o in ops)
 
 
 # Observations of single nodes.
@@ -219,18 +221,17 @@ def siblings(history: History) -> Expected:
     if _reused(history):
         return NOTHING_KNOWN
     found: Found = set()
-    answered = False
+    answers, excused = 0, set[int]()
     for key in _keys(history):
         puts = _puts(history, key)
-        answered = answered or bool(_replies(history, key))
-        if _truncated(history, key):
-            continue
-        for _, ids in _replies(history, key):
+        answers += len(_replies(history, key))
+        old: list[tuple[Operation, tuple[str, Any, Any]]] = []
+        for o, ids in _replies(history, key):
             found |= {("duplicate", key, id) for id in ids if ids.count(id) > 1}
             for w in ids:
                 if w in puts:
                     below = _anc(puts, _context(puts, puts[w]))
-                    found |= {("false-concurrency", key, (w, v)) for v in ids if v in below}
+                    old += [(o, ("false-concurrency", key, (w, v))) for v in ids if v in below]
         finals = _finals(history, key)
         if finals and len(finals[-1][1]) > 1:
             final, ids = finals[-1]
@@ -238,9 +239,11 @@ def siblings(history: History) -> Expected:
                 beside = any(w in puts and v in _anc(puts, _context(puts, puts[w])) for w in ids)
                 covering = _covering(history, key, puts, v)
                 if not beside and any(w.end < final.index for w in covering):
-                    found.add(("unresolved", key, v))
+                    old.append((final, ("unresolved", key, v)))
+        excused |= {o.index for o, _ in old if _truncated(history, key, o)}
+        found |= {each for o, each in old if not _truncated(history, key, o)}
     sure = {f for f in found if f[0] != "unresolved" or not _owed(history, f[1])}
-    return _expected(sure, not answered or sure != found)
+    return _expected(sure, not answers or sure != found or 2 * len(excused) > answers)
 
 
 def _owed(history: History, key: Any) -> bool:
@@ -288,11 +291,22 @@ def resurrection(history: History) -> Expected:
                 continue
             anything = True
             unread = unread or not _finals(history, key)
-            back = any(v in ids and w.end < o.index for o, ids in observations for w in covering)
-            if back and not _truncated(history, key):
+            showing = (o for o, ids in observations if v in ids and any(w.end < o.index for w in covering))
+            back = next((o for o in showing if not _is_behind(history, key, o, v)), None)
+            if back and not _truncated(history, key, back):
                 found.add(("resurrected", key, v))
     sure = {f for f in found if not _owed(history, f[1])}
     return _expected(sure, not read or unread or not anything or sure != found)
+
+
+def _is_behind(history: History, key: Any, observation: Operation, v: Any) -> bool:
+    """Whether this primary replica held v in both stages, while another one did not."""
+    nodes = _primaries(history).get(key, [])
+    for stage in ("quiet", "read"):
+        holds = {n: v in o.value.get(key, []) for n, o in _replicas(history, stage).items() if n in nodes}
+        if observation.f == "get" or not holds.get(observation.node) or all(holds.values()):
+            return False
+    return bool(history.header.guarantees.get("convergence"))
 
 
 def _same_primary(history: History, key: Any, put: Operation, delete: Operation) -> bool:
@@ -390,8 +404,8 @@ def sessions(history: History) -> Expected:
             ]
             return any(w.index < read.end and v in _anc(puts, ids) for w, ids in removed)
 
-        wrong: Found = set()
         for read in (o for o in answers if o.f == "get"):
+            wrong: Found = set()
             shown = known(read, list(read.value))
             below = _anc(puts, shown)
 
@@ -424,8 +438,8 @@ def sessions(history: History) -> Expected:
                     if since < read.index and v not in _anc(puts, _context(puts, w)) and lacks(v, r):
                         kind = "monotonic-writes" if puts[v].process == w.process else "writes-follow-reads"
                         wrong.add((kind, key, (w.invoke.value, v)))
-        if not _truncated(history, key):
-            found |= wrong
+            if not _truncated(history, key, read):
+                found |= wrong
     return _expected(found, not judged)
 
 

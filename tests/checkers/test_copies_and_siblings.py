@@ -118,7 +118,7 @@ def test_a_restore_explains_siblings_only_if_it_undid_the_write_between_them(
         ([put(3, 1), final(1)], "dynamo", "valid"),
         ([put(3, 1), final(1, 3)], "dynamo", "false-concurrency"),
         ([put(3, 1)[:1], final()[:1], put(3, 1)[1:], final(1, 2)[1:]], "dynamo", "valid"),
-        ([put(3, 1, truncated=True), hints(3), final(1, 2)], "dynamo", "valid"),
+        ([put(3, 1, truncated=True), get(2, 3), hints(3), final(1, 2)], "dynamo", "valid"),
         ([hints(2), final(1, 2)], "dynamo", "valid"),
     ],
 )
