@@ -11,6 +11,7 @@ import pytest
 from campaign_scenes import DIVERGED, LOST, MUTED, PANIC, STALE, day, green, red, summarize, trace
 from msgspec.structs import replace as change
 
+from sunder.checkers.figures.counts import WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import AnyRecord, Commit, Outcome, Reported
 from sunder.harness.campaign.render import page, text
@@ -40,8 +41,8 @@ def read(markup: str) -> str:
 
 
 def measured(seconds: float = 1.0, lost: int = 0) -> dict[str, Any]:
-    tally = {"acknowledged writes": 2000, "lost writes": lost}
-    return {"rounds": (seconds, 2 * seconds, seconds), "convergence": (True, 2 * seconds), "tally": tally}
+    writes = WriteCounts(kept=2000 - lost, lost=lost)
+    return {"rounds": (seconds, 2 * seconds, seconds), "convergence": (True, 2 * seconds), "writes": writes}
 
 
 def calm(seconds: float = 1.0) -> list[Outcome]:
@@ -75,7 +76,7 @@ def test_lost_writes_do_not_look_like_none() -> None:
     assert "tone-" not in find(summarize(calm()), "figures")
     figures = find(summarize_all(calm(), [red("a", **measured(lost=1546))]), "figures")
     assert '"tile tone-invalid"><dt>Lost writes' in figures
-    assert "Lost writes 1,546 of 2,000 acknowledged last campaign 0" in read(figures)
+    assert "Lost writes 1,546 of 2,000 judged last campaign 0" in read(figures)
 
 
 def test_a_round_without_agreement_in_a_green_job_is_counted_but_is_no_alarm() -> None:

@@ -17,6 +17,7 @@ from campaign_scenes import (
     trace,
 )
 
+from sunder.checkers.figures.counts import WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import Outcome, Recheck, Reported
@@ -125,8 +126,8 @@ def test_a_campaign_owes_a_recheck_only_for_its_own_open_failures() -> None:
 
 def test_the_figures_are_the_longest_times_and_the_sums_of_each_system() -> None:
     jobs = [
-        green(outages={"kill": 1, "pause": 4}, convergence=(True, 1), tally={"writes": 1}),
-        green(outages={"kill": 3}, convergence=(True, 2), tally={"writes": 2}),
+        green(outages={"kill": 1, "pause": 4}, convergence=(True, 1), writes=WriteCounts(kept=1)),
+        green(outages={"kill": 3}, convergence=(True, 2), writes=WriteCounts(kept=2, lost=1)),
         red("a", convergence=(False, 9)),
         green(outages={"kill": 2}, settings=TXDB),
     ]
@@ -138,7 +139,7 @@ def test_the_figures_are_the_longest_times_and_the_sums_of_each_system() -> None
             ("txdb", "kill", 2),
         ]
         assert [each[1:3] for each in summary.convergence] == [(False, 9), (True, 2)]
-        assert summary.figures["dynamo"].tally == {"writes": 3}
+        assert summary.figures["dynamo"].writes == WriteCounts(kept=3, lost=1)
         assert [*summary.counts.items()] == [("invalid", 1), ("valid", 3)]
 
 

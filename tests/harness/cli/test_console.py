@@ -6,18 +6,13 @@ from pathlib import Path
 import pytest
 from commands import count_lines, printed
 
-from sunder.checkers.obligations import decide
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, conclude
-from sunder.harness.judging.result import build_result
-from sunder.harness.results.report.facts import measure_data
-from sunder.history.op import Header
-from sunder.history.text import parse
-
 
 def test_a_green_run_has_eight_lines_and_leads_with_its_data(workdir: Path) -> None:
     out, err = printed(["run", "--seed", "1", "--time", "1s", "--rate", "30", "--nemesis", "none"])
     assert count_lines(f"{err.splitlines()[0]}\n{out}") <= 8
-    assert re.search(r"\ndata     lost writes: 0 of \d+; unresolved siblings: 0; convergence: within", out)
+    assert re.search(
+        r"\ndata     lost writes: 0 of \d+ judged elements; unresolved siblings: 0; convergence: within", out
+    )
     first = Path("runs/latest/report.html").read_text().partition('id="next"')[0]
     assert re.findall("<dt>(.*?)</dt>", first)[:3] == ["lost writes", "unresolved siblings", "convergence"]
 
@@ -28,12 +23,3 @@ def test_help_has_the_defaults_of_the_project(workdir: Path, more: str, shown: s
     defaults = re.findall(r"\[default:\s+(\S+)]", printed(["run", "--help"]).out)
     assert shown in defaults and not {"dynamo", "cart", "sim", "5"} & {*defaults}
     assert not Path("built").exists()
-
-
-def test_lost_writes_agree_with_the_lost_elements_of_a_set() -> None:
-    verdicts = [
-        conclude(parse(""), "set_full", anomalies=[Anomaly(kind="lost", message=each) for each in "ab"]),
-        Verdict(checker="lost_writes", valid=Valid.INVALID, evidence={"acknowledged": 9, "lost_total": 8}),
-    ]
-    result = build_result(decide((), verdicts), parse("", Header(has_quorums=True)))
-    assert measure_data(result)["lost writes"] == "2 of 9"

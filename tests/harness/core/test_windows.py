@@ -29,6 +29,7 @@ from sunder.harness.core.rounds import comparison
 from sunder.harness.core.spec import live_judging
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import health_sample, run_files
+from sunder.harness.judging.windows import judge_windows
 from sunder.history.journal import Journal, read_journal, read_text
 from sunder.history.op import AUDITED, Header, Op, is_auditor
 from sunder.history.recorder import Recorder
@@ -107,6 +108,19 @@ def test_windows_and_the_whole_history_get_the_same_verdict(tmp_path: Path) -> N
     outcomes = [window_histories.compare(seed, tmp_path) for seed in range(100)]
     assert [each for each in outcomes if each[1] != each[2]] == []
     assert len({each for each in outcomes if each[1] != "unknown"}) == 10  # five checkers say both
+
+
+def test_the_figures_of_the_windows_cover_every_acknowledged_write(tmp_path: Path) -> None:
+    lost = 0
+    for seed in range(30):
+        run = window_histories.Run(seed, path := tmp_path / f"{seed}.jsonl.gz")
+        if run.workload in ("register", "set"):
+            run.write()
+            decision, writes = judge_windows(path).decision, read_journal(path).select("put", "delete", "add")
+            assert decision.figures.writes.acknowledged == sum(op.type == "ok" for op in writes), seed
+            assert decision.verdict == "invalid" or decision.figures.writes.lost == 0, seed
+            lost += decision.figures.writes.lost
+    assert lost
 
 
 @pytest.mark.parametrize("seed", range(4))

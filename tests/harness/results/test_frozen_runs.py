@@ -9,6 +9,7 @@ if a test fails, make the code read the old format. Add a valid and an invalid r
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -35,6 +36,12 @@ def test_an_old_history_keeps_its_verdict_with_and_without_its_folder(frozen: Pa
     assert sunder.check(frozen).verdict == frozen.name
     history = (frozen / "history.jsonl.gz").rename(tmp_path / "history.jsonl.gz")
     assert sunder.check(history).verdict == frozen.name
+
+
+def test_an_old_run_gets_its_figures_from_its_history(frozen: Path) -> None:
+    printed(["report", str(frozen)])
+    lost = re.search(r"<dt>lost writes</dt><dd>(\d+) of \d+ judged", (frozen / "report.html").read_text())
+    assert lost and (lost[1] == "0") == (frozen.name == "valid")
 
 
 def test_an_old_run_keeps_its_planted_bug(frozen: Path) -> None:

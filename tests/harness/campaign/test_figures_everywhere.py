@@ -1,0 +1,138 @@
+"""Every output shows the figures that judging has made, and a campaign shows the sum of its jobs' figures."""
+
+import json
+import lzma
+from pathlib import Path
+
+import msgspec
+import pytest
+from campaign_scenes import day, green, red, summarize
+from commands import printed
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import sunder
+from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts
+from sunder.checkers.health.agreement import Agreement, Bounds
+from sunder.harness.campaign import log
+from sunder.harness.campaign.job import Job
+from sunder.harness.campaign.migrations import migrate
+from sunder.harness.campaign.records import Outcome, Reported
+from sunder.harness.campaign.render import exports, page, text
+from sunder.harness.campaign.triage import triage
+from sunder.harness.config.settings import Settings
+from sunder.harness.results.figures import describe_figures
+
+COUNT = st.integers(0, 2_000)
+JOBS = st.lists(
+    st.builds(
+        green,
+        writes=st.builds(WriteCounts, kept=st.integers(1, 2_000), lost=COUNT, not_judged=COUNT),
+        siblings=st.builds(SiblingCounts, unresolved=COUNT, excused=COUNT, answers=st.just(1), most=COUNT),
+    ),
+    min_size=1,
+    max_size=4,
+)
+
+
+def test_the_console_the_report_and_json_show_the_same_figures(workdir):
+    out = printed(["run", "--preset", "lww", "--time", "2s", "--nemesis", "partition", "--seed", "1"]).out
+    saved = json.loads(Path("runs/latest/results.json").read_text())["figures"]
+    figures = msgspec.convert(saved, Figures)
+    assert figures == sunder.check("runs/latest").figures
+    assert figures.writes.lost > 0
+    said = describe_figures(figures)
+    assert [*said] == ["lost writes", "unresolved siblings", "convergence"]
+    for name, value in said.items():
+        assert f"{name}: {value}" in " ".join(out.split())
+        assert f"<dt>{name}</dt><dd>{value.partition(' (')[0]}" in Path("runs/latest/report.html").read_text()
+
+
+@settings(max_examples=10, deadline=None)
+@given(JOBS)
+def test_every_summary_of_a_campaign_shows_the_sum_of_its_jobs(jobs):
+    summary = summarize(jobs)
+    lost, judged = sum(job.writes.lost for job in jobs), sum(job.writes.judged for job in jobs)
+    unresolved = sum(job.siblings.unresolved for job in jobs)
+    exported = exports.body(summary, "", ())["figures"]["dynamo"]
+    assert [exported["writes"][fate] for fate in Fate] == [
+        sum(getattr(job.writes, fate) for job in jobs) for fate in Fate
+    ]
+    assert (exported["siblings"]["unresolved"], exported["siblings"]["most"]) == (
+        unresolved,
+        max(job.siblings.most for job in jobs),
+    )
+    metrics = exports.metrics(summary)
+    assert f'system="dynamo",fate="lost"}} {lost}\n' in metrics
+    assert f'system="dynamo",state="unresolved"}} {unresolved}\n' in metrics
+    assert f"Lost writes: {lost:,} of {judged:,} judged" in text.markdown(summary)
+    assert f"unresolved siblings: {unresolved:,}" in text.markdown(summary)
+    assert f'<dt>Lost writes</dt><dd class="now">{lost:,}<' in page.render(summary)
+    assert f'<dt>Unresolved siblings</dt><dd class="now">{unresolved:,}<' in page.render(summary)
+
+
+def test_a_campaign_that_has_judged_no_write_does_not_say_that_none_is_lost():
+    shown = page.render(summarize([red("a", writes=WriteCounts(not_judged=944))]))
+    assert '<dd class="now">—</dd><dd>unknown, because none of 944 could be judged' in shown
+
+
+def make_time(seconds, differing=0, source="replica reads"):
+    heal = Bounds(round=1, at_seconds=0, lower=0.1, upper=seconds)
+    return Agreement(
+        seconds=seconds,
+        differed_seconds=0.1,
+        watched_seconds=9,
+        unit="keys",
+        curve=((0, 2), (9, differing)),
+        rounds=(heal,),
+        is_quiet=source == "answers",
+        source=source,
+    )
+
+
+def describe_job(figures):
+    result = sunder.Result(verdict=sunder.Valid.VALID, message="", figures=figures)
+    return Job(settings=Settings(), configuration="a", folder="a")._describe(result)
+
+
+@pytest.mark.parametrize(
+    ("figures", "said", "rounds"),
+    [
+        (Figures(convergence=make_time(0.5)), "within 500 ms", (0.5,)),
+        (Figures(convergence=make_time(0.5), diverged=True), "broken", (0.5, None)),
+        (Figures(convergence=make_time(None, 2)), "not within 9 s", (None,)),
+        (Figures(convergence=make_time(None)), "not within 9 s", ()),  # a replica was only silent
+    ],
+)
+def test_a_run_and_its_job_say_the_same_about_convergence(figures, said, rounds):
+    assert (describe_figures(figures)["convergence"], describe_job(figures).rounds) == (said, rounds)
+
+
+def test_every_output_says_if_only_answers_were_compared():
+    figures = Figures(convergence=make_time(0.05, source="answers"))
+    summary = summarize([describe_job(figures)])
+    assert describe_figures(figures)["convergence"].startswith("answers agree within 50 ms")
+    for output in (describe_figures(figures)["convergence"], text.markdown(summary), page.render(summary)):
+        assert "replicas were not measured" in output
+
+
+def test_an_old_log_keeps_its_counts(tmp_path):
+    """204e5984b wrote this log, for two jobs with the planted bug `client-actor`."""
+    packed = Path(__file__).with_name("frozen_logs") / "204e5984b.sqlite.xz"
+    (tmp_path / log.FILE).write_bytes(lzma.decompress(packed.read_bytes()))
+    with log.open_log(tmp_path) as opened:
+        [report], summary = opened.select(Reported), triage(tmp_path, opened.records, {}, day(9))
+    for totals in (report.figures["dynamo"], summary.figures["dynamo"]):
+        assert (totals.writes.lost, totals.writes.acknowledged, totals.siblings.keys) == (7, 79, 9)
+    assert '<dt>Lost writes</dt><dd class="now">7<' in page.render(summary)
+
+
+def test_an_old_job_keeps_the_times_of_its_members():
+    old = msgspec.to_builtins(green()) | {
+        "tally": {"members within 0.5 s": 2, "members without agreement": 1}
+    }
+    assert msgspec.msgpack.decode(migrate(msgspec.msgpack.encode(old)), type=Outcome).catchups == (
+        0.5,
+        0.5,
+        None,
+    )
