@@ -10,7 +10,7 @@ from sunder.checkers.verdict import Checker
 from sunder.registry import Registry
 
 BUILT_IN = """
-    registers.lost_writes dynamo.siblings registers.resurrection dynamo.convergence dynamo.durability
+    dynamo.lost_writes dynamo.siblings dynamo.resurrection dynamo.convergence dynamo.durability
     registers.sessions registers.causal registers.sequential registers.linearizability
     collections.set_full collections.cart collections.counter transactions.isolation:transactions transactions.bank
     collections.queue collections.partitioned_log registers.watch registers.lock transactions.write_skew

@@ -8,14 +8,9 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.collections.elements import (
-    impossible_elements,
-    list_fates,
-    lost_element,
-    presence,
-    reads_by_key,
-)
+from sunder.checkers.collections.elements import impossible_elements, lost_element, presence
 from sunder.checkers.figures.counts import Fate
+from sunder.checkers.figures.elements import list_fates, reads_by_key
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation

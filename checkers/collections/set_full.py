@@ -17,14 +17,13 @@ import msgspec
 
 from sunder.checkers.collections.elements import (
     Presence,
-    Reads,
     SetCounts,
     impossible_elements,
     lost_element,
     presence,
-    reads_by_key,
 )
 from sunder.checkers.consistency import not_judged_unless_linearizable
+from sunder.checkers.figures.elements import Reads, reads_by_key
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, Consistency, SetGuarantee
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (

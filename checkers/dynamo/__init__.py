@@ -1,1 +1,1 @@
-"""Checks what only a Dynamo-style store guarantees: siblings, copies on the primary replicas, and delivered hints."""
+"""Checks what replicated stores guarantee: no lost writes or false siblings, enough copies, and convergence."""

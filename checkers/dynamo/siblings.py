@@ -9,10 +9,10 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.dynamo.resurrection import old_value
 from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.figures.counts import SiblingCounts
 from sunder.checkers.guarantees import SiblingGuarantee, guarantee_of
-from sunder.checkers.registers.resurrection import old_value
 from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, conclude, duplicates

@@ -1,8 +1,9 @@
 """The three figures of a run: lost writes, unresolved siblings, and the time to converge. This page is their policy.
 
-Each key has one account, on its graph of versions (account.py), or on the order of its writes if it is a plain register
-(plain.py). The checkers `lost_writes`, `siblings` and `resurrection` explain what the account says. `measure`
-(measure.py) adds the accounts up to `Figures` (counts.py). Campaigns add these up, and all other code only prints them.
+Each key has one account: on its graph of versions (account.py), on the order of its writes if it is a plain register
+(plain.py), or on its elements (elements.py). The checkers `lost_writes`, `siblings`, `resurrection` and `cart` explain
+what the account says. `measure` (measure.py) adds the accounts up to `Figures` (counts.py). Campaigns add these up, and
+all other code only prints them.
 
 Writes
     Each acknowledged write has exactly one `Fate`. It is lost if the last view of its key shows neither its value, nor

@@ -6,9 +6,9 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from sunder.checkers.collections.elements import list_element_fates
 from sunder.checkers.figures.account import accounts_of
 from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts, add_siblings, add_writes
+from sunder.checkers.figures.elements import list_element_fates
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.health.agreement import Agreement, read_agreement
 from sunder.checkers.health.digests import read_catchups

@@ -1,1 +1,1 @@
-"""Checks registers: their order of operations, their session guarantees, and writes that are lost or come back."""
+"""Checks registers: their order of operations and their session guarantees. Also finds which write replaced which."""

@@ -21,7 +21,7 @@ from replica_scenes import (
     sum_up,
 )
 
-from sunder.checkers.registers.lost_writes import lacks_writes
+from sunder.checkers.dynamo.lost_writes import lacks_writes
 from sunder.checkers.verdict import Verdict
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from sunder.checkers.registers.lost_writes import lacks_writes
+from sunder.checkers.dynamo.lost_writes import lacks_writes
 from sunder.checkers.verdict import Undecidable
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison

@@ -13,13 +13,15 @@ import hostile
 import pytest
 import sample_runs
 from commands import python
+from msgspec.structs import replace
 
+from sunder.checkers.figures.measure import measure
 from sunder.checkers.obligations import decide
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
 from sunder.harness.judging.result import Result, build_result
 from sunder.harness.results.report.page import render
 from sunder.history.history import History
-from sunder.history.op import Header
+from sunder.history.op import PROBE, Header, Op
 from sunder.history.text import parse
 
 COMMAND = "sunder run --workload register --seed 7"
@@ -249,8 +251,11 @@ def test_only_lost_data_comes_before_members_that_differ(other: str, first: str)
 
 @pytest.mark.parametrize("kind", ["hint-lost", "diverged", "slow"])
 def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> None:
-    time = {"seconds": 2, "differed_seconds": 1, "watched_seconds": 2, "unit": "keys", "curve": [[2, 0]]}
-    result = sample_runs.results(broken("convergence", kind, evidence={"agreement": time}))
+    time = {"round": 1, "began_ns": 0, "after": "heal", "lower_ns": 1, "upper_ns": 2, "unit": "keys"}
+    asked = Op(PROBE, "invoke", "convergence")
+    seen = asked.complete_as("ok", time | {"nodes": [], "curve": [[2, 0]], "source": "digests"})
+    result = sample_runs.results(broken("convergence", kind))
+    result = replace(result, figures=measure(History(Header(), [asked, seen]), result.checks))
     assert ("Convergence within" in rendered(parse(""), result).text) == (kind == "slow")
 
 
