@@ -36,18 +36,22 @@ def print_labelled(lines: Mapping[str, str]) -> None:
 
 
 def _print_within(listed: list[Fact], room: int) -> None:
-    """Prints as many facts as possible in `room` lines. The first facts get the spare lines."""
+    """Prints as many facts as possible in `room` lines. The first facts get the spare lines.
+
+    The figures are never shortened, even if they then need more lines.
+    """
     waiting = listed[:room]
     if left_out := dict.fromkeys(label for label, _ in listed[room:]):
         label, text = waiting.pop()
         waiting.append((label, f"{text}; --verbose adds: {', '.join(left_out)}"))
     while waiting:
+        label, text = waiting.pop(0)
         lines = textwrap.wrap(
-            _label(*waiting.pop(0)),
+            _label(label, text),
             COLUMNS,
             subsequent_indent=" " * LABEL_COLUMNS,
             break_on_hyphens=False,
-            max_lines=room - len(waiting),
+            max_lines=None if label == facts.DATA else max(1, room - len(waiting)),
             placeholder=" ... (--verbose)",
         )
         room -= len(lines)

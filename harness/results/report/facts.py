@@ -24,10 +24,13 @@ from sunder.history.op import OWN_SYSTEMS, SETTLE, SHARED_PROCESS
 
 ERROR_MAX, CLUES_MAX = 100, 2
 
+DATA = "data"
+"""The label of the three figures."""
+
 
 def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
-    data = "data", "; ".join(f"{name}: {value}" for name, value in describe_figures(result.figures).items())
+    data = DATA, "; ".join(f"{name}: {value}" for name, value in describe_figures(result.figures).items())
     if result.verdict is Valid.INVALID:
         return select_facts([data, *(("clue", text) for text in list_clues(result))])
     limits = list_limits(result, result.history)

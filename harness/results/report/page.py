@@ -27,7 +27,7 @@ from sunder.harness.results.report import (
     selection,
 )
 from sunder.harness.results.report.charts import fault_spans, metrics, nodes
-from sunder.harness.results.report.facts import list_details, list_main
+from sunder.harness.results.report.facts import DATA, list_details, list_main
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,
@@ -178,7 +178,7 @@ def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str
         el("p", el("b", f"{sabotage}."), class_="notice") if sabotage else None,
         el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
         facts(data) if (data := describe_figures(result.figures)) else None,
-        None if worst else _list_facts(each for each in list_main(result) if each[0] != "data"),
+        None if worst else _list_facts(each for each in list_main(result) if each[0] != DATA),
         id="verdict",
         class_=f"verdict tone-{result.verdict}",
     )

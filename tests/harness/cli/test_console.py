@@ -6,6 +6,11 @@ from pathlib import Path
 import pytest
 from commands import count_lines, printed
 
+from sunder.checkers.figures.counts import Figures, SiblingCounts, WriteCounts
+from sunder.checkers.verdict import Valid
+from sunder.harness.cli.console import print_result
+from sunder.harness.judging.result import Result
+
 
 def test_a_green_run_has_eight_lines_and_leads_with_its_data(workdir: Path) -> None:
     out, err = printed(["run", "--seed", "1", "--time", "1s", "--rate", "30", "--nemesis", "none"])
@@ -23,3 +28,10 @@ def test_help_has_the_defaults_of_the_project(workdir: Path, more: str, shown: s
     defaults = re.findall(r"\[default:\s+(\S+)]", printed(["run", "--help"]).out)
     assert shown in defaults and not {"dynamo", "cart", "sim", "5"} & {*defaults}
     assert not Path("built").exists()
+
+
+def test_the_figures_are_never_shortened(capsys: pytest.CaptureFixture[str]) -> None:
+    writes, siblings = WriteCounts(kept=10**6, not_judged=10**6), SiblingCounts(excused=10**6, answers=1)
+    figures = Figures(writes=writes, siblings=siblings, diverged=True)
+    print_result(Result(verdict=Valid.VALID, message="long " * 100, figures=figures), {}, verbose=False)
+    assert "truncated clocks); convergence: broken" in " ".join(capsys.readouterr().out.split())
