@@ -63,3 +63,10 @@ def canary_in_transactions(workload: str, write: str) -> CanaryOperations:
 
 IN_REGISTER = canary_with("register", "put", "get")
 """Any client with the methods `read` and `write` can do this."""
+
+BY_CAS = CanaryOperations(
+    "set",
+    lambda key, turn: Ask("cas", key, [f"[{turn - 1}]" if turn > 1 else None, f"[{turn}]"]),
+    lambda key: Ask("get", key),
+)
+"""A client with the methods `read` and `cas` can do this, if it stores text."""

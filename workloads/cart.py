@@ -56,8 +56,9 @@ class _Invoker(StoreInvoker):
 
 @workload(
     MergingWorkload,
-    checkers=("cart", "lost_writes", "siblings", "convergence", "availability", "logs"),
+    checkers=("cart", "lost_writes", "siblings", "convergence", "linearizability", "availability", "logs"),
     values={"add": int, "remove": int, "read": None},
+    empty_at_first=True,
     final_f="read",
     generation_operations_max=400,
     named=carts,

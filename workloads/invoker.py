@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Protocol
 
+from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 
@@ -32,6 +33,15 @@ class Invoker(Protocol):
     def close(self) -> None:
         """Closes the connection."""
         ...
+
+
+def take_follow_up(invoker: Invoker | None) -> Ask | None:
+    """Returns the operation that must follow the one that an invoker has just completed, such as a delete after its read.
+
+    An invoker that has such operations returns each of them once from its method `take_follow_up`.
+    """
+    take: Callable[[], Ask | None] | None = getattr(invoker, "take_follow_up", None)
+    return take() if take else None
 
 
 Invokers = Callable[[int, str], Invoker]

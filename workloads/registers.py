@@ -6,7 +6,7 @@ from typing import Any, cast
 
 from sunder.checkers.guarantees import SESSION_KINDS
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
-from sunder.checkers.registry import read_level
+from sunder.checkers.registry import CHECKERS, read_level
 from sunder.history.durations import duration_seconds
 from sunder.history.generator import Ask
 from sunder.workloads.workload import Declaration, Perform
@@ -26,6 +26,36 @@ SYNONYMS = {
     "read-my-writes": "read-your-writes",
     "linearizability": "linearizable",
 }
+
+
+def declare_like_register(name: str, checker: str, database: Declaration) -> dict[str, Any]:
+    """Returns the guarantees of a workload that keeps its data in registers. Raises ValueError if its level is not valid.
+
+    They are those of the workload `register`, unless the database declares a level for this one. That may be the level
+    of a register, or a level or the parameters of `checker`. The result has `checker` only if a declaration sets it.
+    """
+    own = database.levels.get(name)
+    if own is None:
+        return declare_register("register", database)
+    if isinstance(own, dict | bool):
+        return _declare_beside(checker, own, database)
+    try:
+        found = declare_register(name, database)
+    except ValueError as problem:
+        try:
+            return _declare_beside(checker, own, database)
+        except ValueError as other:
+            if CHECKERS[checker].levels:
+                raise ValueError(f"{other}, or the level of a register") from None
+            raise problem from None
+    return found | ({checker: read_level(checker, own)} if own in CHECKERS[checker].levels else {})
+
+
+def _declare_beside(checker: str, level: Any, database: Declaration) -> dict[str, Any]:
+    """Returns the guarantee of one checker, and those of the workload `register` that cannot contradict it."""
+    usual = declare_register("register", database)
+    kept = {name: each for name, each in usual.items() if database.keeps_siblings or name == "convergence"}
+    return kept | {checker: read_level(checker, level)}
 
 
 def declare_register(name: str, database: Declaration) -> dict[str, Any]:

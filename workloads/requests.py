@@ -1,18 +1,21 @@
 """The invokers of workloads that read and write single keys. Composite operations record each request separately."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import msgspec
 
+from sunder.checkers.registry import read_level
 from sunder.history.generator import Ask
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
+from sunder.workloads.canaries import BY_CAS, CanaryOperations
 from sunder.workloads.connection import Connection, Definite, Indefinite, Siblings, Value
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.pass_through import Declared
-from sunder.workloads.workload import Declaration, Options
+from sunder.workloads.registers import declare_like_register
+from sunder.workloads.workload import KEYWORDS, Declaration, Options, Requests, has_methods
 
 
 class Read(msgspec.Struct, frozen=True):
@@ -21,13 +24,14 @@ class Read(msgspec.Struct, frozen=True):
     siblings: Siblings = Siblings()
     ids: tuple[Any, ...] = ()
 
-    def replaced_by(self, f: str) -> list[Any]:
+    def replaced_by(self, f: str, requests: Requests) -> list[Any]:
         """Returns the ids of the values that the client's next write replaces. `f` is `put` or `delete`.
 
         Without contexts, a put is not known to replace anything, because its timestamp may be older than those of the
         values that the client read.
         """
-        return list(self.ids) if f == "delete" or self.siblings.context is not None else []
+        has_context = requests.contexts and self.siblings.context is not None
+        return list(self.ids) if f == "delete" or has_context else []
 
 
 def marks(siblings: Siblings) -> dict[str, Any]:
@@ -82,6 +86,7 @@ class StoreInvoker:
     def __init__(self, connection: Connection, workload: Declared, options: Options) -> None:
         self._connection = connection
         self._n = options.n
+        self._requests = options.requests
 
     def prepare(self, op: Op) -> Op:
         return Op(op.process, "invoke", op.f, op.key, op.value, node=self._connection.node, meta=op.meta)
@@ -114,7 +119,7 @@ class StoreInvoker:
         fields in its `meta`, and the values that the key has after the write.
         """
         f = "delete" if content is None else "put"
-        context = {"context": read.replaced_by(f)}
+        context = {"context": read.replaced_by(f, self._requests)}
         op = Op(outer.process, "invoke", f, outer.key, id, node=self._connection.node, meta=context)
         done, left = await write(self._connection, recorder.invoke(op), content, read.siblings.context)
         kind = recorder.complete(done).type
@@ -141,6 +146,8 @@ class ContextInvoker(StoreInvoker):
         self._answers: dict[str, list[Read]] = {}
         """The answers for each key. The key with the latest answer comes last."""
         self._keys_max = options.keys + OLD_KEYS_MAX
+        self._delete: Ask | None = None
+        """The delete for which the latest operation reads its key."""
 
     def _context(self, op: Op) -> Read:
         answers = self._answers.get(op.key, ())
@@ -148,22 +155,34 @@ class ContextInvoker(StoreInvoker):
         return answers[-1 - back] if back < len(answers) else Read()
 
     def prepare(self, op: Op) -> Op:
-        """Adds the ids that a write will replace.
+        """Adds the ids that a write will replace, and removes the quorums and lifetimes that the client cannot send.
 
-        A delete becomes a read if the client knows no ids to delete, or if the system cannot delete.
+        A delete becomes a read if the system cannot delete, or if it needs a context and the client knows no value.
         """
-        node = self._connection.node
+        node, requests, meta = self._connection.node, self._requests, op.meta
+        self._delete = None
+        if meta and (unsent := {*KEYWORDS[op.f]}.difference(requests.keywords[op.f])):
+            meta = {name: each for name, each in meta.items() if name not in unsent}
         if op.f == "get":
-            return Op(op.process, "invoke", "get", op.key, node=node, meta=op.meta)
+            return Op(op.process, "invoke", "get", op.key, node=node, meta=meta)
         read = self._context(op)
-        if op.f == "delete" and not (read.ids and getattr(self._connection, "deletes", True)):
+        if op.f == "delete" and not (requests.deletes and (read.ids or not requests.contexts)):
+            if requests.deletes and requests.reads_to_delete:
+                self._delete = Ask("delete", op.key, op.value, meta)
             return Op(op.process, "invoke", "get", op.key, node=node)
-        meta = {**op.meta, "context": read.replaced_by(op.f)}
+        meta = {**meta, "context": read.replaced_by(op.f, requests)}
         return Op(op.process, "invoke", op.f, op.key, op.value, node=node, meta=meta)
+
+    def take_follow_up(self) -> Ask | None:
+        """Returns the delete that had become a read, if this read has found a value."""
+        delete, self._delete = self._delete, None
+        return delete
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
         if op.f == "get":
             done, read = await get(self._connection, op, self._n)
+            if not read.ids:
+                self._delete = None
         else:
             content = op.value if op.f == "put" else None
             done, read = await write(self._connection, op, content, self._context(op).siblings.context)
@@ -187,9 +206,24 @@ class StoreWorkload(Declared, frozen=True, kw_only=True):
     def reads_only(self, op: Ask | Op) -> bool:
         return op.f == self.final_f
 
+    def runs_on_request(self, client: type, requests: Requests) -> bool:
+        return requests.contexts or has_methods(client, ("read", "cas" if self.writes_by_cas else "write"))
+
 
 class MergingWorkload(StoreWorkload, frozen=True, kw_only=True):
     """A workload whose clients read a key, merge its values, and write the result back."""
 
+    writes_by_cas = True
+    usual_mistake = "`cas` with `old` = None must store the first value of a key"
+
     def declare(self, database: Declaration) -> dict[str, Any]:
-        return super().declare(database) | ({"siblings": True} if database.keeps_siblings else {})
+        checker = self.checkers[0]
+        found = declare_like_register(self.name, checker, database)
+        if checker not in found and database.keeps_siblings and "resurrection" not in found:
+            raise ValueError(
+                "its last read must show every element, which needs replicas that converge: guarantee `eventual` too"
+            )
+        return {checker: read_level(checker, None)} | found
+
+    def list_canary_operations(self, client: type) -> Sequence[CanaryOperations]:
+        return (BY_CAS,) if has_methods(client, ("cas",)) else ()

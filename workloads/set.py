@@ -7,11 +7,10 @@ from sunder.history.generator import Ask, Context
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
-from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.pass_through import workload
 from sunder.workloads.registers import try_new_key
 from sunder.workloads.requests import MergingWorkload, Read, StoreInvoker
-from sunder.workloads.workload import Declaration, Options, Perform
+from sunder.workloads.workload import Options, Perform
 
 KEY = "set"
 
@@ -34,20 +33,8 @@ class _Invoker(StoreInvoker):
 
 
 class _Set(MergingWorkload, frozen=True, kw_only=True):
-    writes_by_cas = True
-    usual_mistake = "`cas` with `old` = None must store the first value of a key"
-
-    def declare(self, database: Declaration) -> dict[str, Any]:
-        # The whole set is one value in a register, and registers without siblings are linearizable by default.
-        has_other_level = database.keeps_siblings or database.levels.keys() & {self.name, "register"}
-        return super().declare(database) | ({} if has_other_level else {"linearizability": True})
-
     async def try_client(self, perform: Perform, guarantees: Mapping[str, Any]) -> None:
         await try_new_key(perform, guarantees, compares=True)
-
-
-def _replace_canary(key: str, turn: int) -> Ask:
-    return Ask("cas", key, [f"[{turn - 1}]" if turn > 1 else None, f"[{turn}]"])
 
 
 @workload(
@@ -68,7 +55,6 @@ def _replace_canary(key: str, turn: int) -> Ask:
     generation_operations_max=1_000,
     named=lambda options: [KEY],
     invoker_type=_Invoker,
-    canary_operations=(CanaryOperations("set", _replace_canary, lambda key: Ask("get", key)),),
 )
 def set(ctx: Context, i: int, options: Options) -> Ask:
     """One key; clients read a set, add an element and write it back. Finds elements that are lost with last-write-wins.

@@ -5,19 +5,22 @@ from typing import Any
 
 import msgspec
 
-from sunder.history.generator import Generator, any_of
+from sunder.history.generator import Ask, Generator, any_of
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.registry import Registry
-from sunder.workloads.invoker import Invoker
+from sunder.workloads.invoker import Invoker, take_follow_up
 from sunder.workloads.pass_through import PassThrough
-from sunder.workloads.workload import Options, Workload
+from sunder.workloads.workload import Options, Requests, Workload
 
 
 class Several(PassThrough, frozen=True, kw_only=True):
     """Combines several workloads into one. The configured rate is the total rate of all their operations."""
 
     parts: tuple[Workload, ...]
+
+    def adapt(self, requests: Requests) -> Workload:
+        return msgspec.structs.replace(self, parts=tuple(part.adapt(requests) for part in self.parts))
 
     def keys(self, options: Options) -> list[str]:
         return [key for part in self.parts for key in part.keys(options)]
@@ -39,6 +42,9 @@ class SeveralInvoker:
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
         return await self._invokers[self._names[op.f]].invoke(op, recorder)
+
+    def take_follow_up(self) -> Ask | None:
+        return next(filter(None, map(take_follow_up, self._invokers.values())), None)
 
     def close(self) -> None:
         for client in self._invokers.values():

@@ -14,6 +14,27 @@ from sunder.workloads.connection import Content
 from sunder.workloads.invoker import Invoker
 from sunder.workloads.marks import is_operation
 
+KEYWORDS: dict[str, tuple[str, ...]] = {
+    "get": ("r", "pr"),
+    "put": ("w", "pw", "ttl_seconds"),
+    "delete": ("w", "pw"),
+}
+"""The fields of each operation's `meta` that go to the database, if the client's method takes them."""
+
+
+class Requests(msgspec.Struct, frozen=True, kw_only=True):
+    """What a client can send to a store of single keys. The defaults describe the built-in store."""
+
+    contexts: bool = True
+    """Whether a write names the values that it replaces."""
+    deletes: bool = True
+    keywords: Mapping[str, tuple[str, ...]] = msgspec.field(default_factory=KEYWORDS.copy)
+    """Those of KEYWORDS that the client takes."""
+    weak_quorums: bool = True
+    """Whether a request may ask fewer replicas than usual. The checkers must then know what such a request guarantees."""
+    reads_to_delete: bool = False
+    """Whether a client that knows no value of a key reads the key, and then deletes it. Otherwise, it only reads."""
+
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of a workload. `rate` is the number of operations per second, for all clients together. `n` is the
@@ -28,6 +49,7 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """Whether clients can keep a watch open."""
     streams_deletes: bool = False
     """Whether they can also delete keys. Their streams then deliver the deletes."""
+    requests: Requests = Requests()
     of_client: Any = None
     """What `Workload.read_client` has returned."""
 
@@ -47,6 +69,11 @@ class Declaration(NamedTuple):
 
 Perform = Callable[[int, Ask], Awaitable[Op]]
 """Sends an operation straight to the client with this number, and returns its completion."""
+
+
+def has_methods(client: type, names: Iterable[str]) -> bool:
+    """Whether a class of clients has all these methods. Operations of the workload `api` do not count."""
+    return all(hasattr(client, f) and not is_operation(client, f) for f in names)
 
 
 class Workload:
@@ -147,9 +174,15 @@ class Workload:
 
     def accepts(self, client: type) -> bool:
         """Whether the methods of this class of clients show that it can run the workload."""
-        return bool(self.methods) and all(
-            hasattr(client, f) and not is_operation(client, f) for f in self.methods
-        )
+        return bool(self.methods) and has_methods(client, self.methods)
+
+    def runs_on_request(self, client: type, requests: Requests) -> bool:
+        """Whether a user may choose the workload for these clients, although it is not among their usual ones."""
+        return requests.contexts
+
+    def adapt(self, requests: Requests) -> "Workload":
+        """Returns the workload that a test runs with such a client. Override this if its traits depend on the client."""
+        return self
 
     def read_client(self, client: type) -> Any:
         """Returns what the generator must know about the class of the clients. It gets this as `Options.of_client`."""

@@ -19,6 +19,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec.structs import replace
+
 from sunder.harness.common.errors import NodeProblem, UsageError, identify_error
 from sunder.harness.core.spec.client import describe
 from sunder.harness.core.spec.running_world import RunningWorld
@@ -37,7 +39,7 @@ from sunder.history.generator import (
 )
 from sunder.history.op import HOLD, NEMESIS, Op, Process
 from sunder.history.recorder import Recorder
-from sunder.workloads.invoker import Invoker, Invokers
+from sunder.workloads.invoker import Invoker, Invokers, take_follow_up
 
 GRACE_NS = 30 * SECOND
 """The default time to wait for operations that hang. Most clients have a shorter timeout."""
@@ -446,10 +448,16 @@ class Interpreter:
                 done = worker.spoil(op, f"the client cancelled itself during {op.f!r}", raised)
             if worker.op is op:  # otherwise, the operation was abandoned
                 self._finish(thread, done)
+                self._follow_up(thread)
         except Exception as problem:
             # End the run, because the history cannot be written or an assertion failed.
             self._failure = problem
             self._wake.set()
+
+    def _follow_up(self, thread: _Thread) -> None:
+        """Begins the operation that the thread's invoker wants to perform next, if there is one."""
+        if (ask := take_follow_up(thread.worker.invoker)) and not self.is_stopped:
+            self._invoke(self._context(self.world.now_ns()), replace(ask, thread=thread.number))
 
     def _finish(self, thread: _Thread, done: Op) -> None:
         """Records the completion and frees the thread."""

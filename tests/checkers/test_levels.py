@@ -172,7 +172,7 @@ def test_a_client_with_contexts_is_judged_like_the_built_in_store() -> None:
     assert (guaranteed["lost_writes"], guaranteed["siblings"]) == ("causal", True)
     assert guaranteed["convergence"]
     of_set = guarantees_of(type("Toy", (sunder.Database,), {"client": Keeping})(), "set")
-    assert of_set.keys() & set(DATA) == {"siblings"}
+    assert of_set.keys() & set(DATA) == {"siblings", "lost_writes"}
 
 
 # Oracles

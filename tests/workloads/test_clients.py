@@ -15,9 +15,7 @@ from sunder.workloads import WORKLOADS, body
 from sunder.workloads.body import Elements
 from sunder.workloads.cart import Cart
 from sunder.workloads.connection import Definite, Indefinite, Siblings, Value
-from sunder.workloads.workload import Options, Workload
-
-OPTIONS = Options()
+from sunder.workloads.workload import Options, Requests, Workload
 
 
 class Scripted:
@@ -61,11 +59,11 @@ class Scripted:
         pass
 
 
-def perform(workload: Workload, connection: Scripted, *ops: Op) -> History:
+def perform(workload: Workload, connection: Scripted, *ops: Op, **requests: Any) -> History:
     """Lets one client perform these operations. Returns the history."""
     sink = MemoryJournal(Header())
     recorder = Recorder(sink, lambda: 0)
-    client = workload.invoker(connection, 0, OPTIONS)
+    client = workload.invoker(connection, 0, Options(requests=Requests(**requests)))
 
     async def main() -> None:
         for op in ops:
@@ -104,6 +102,20 @@ def test_a_write_replaces_nothing_if_the_system_has_no_contexts() -> None:
 def test_a_delete_of_an_unread_key_becomes_a_read() -> None:
     history = perform(WORKLOADS["register"], Scripted(Siblings()), Op(0, "invoke", "delete", "k", 3))
     assert [(o.f, o.type, o.value) for o in history.operations] == [("get", "ok", [])]
+
+
+def test_a_delete_without_contexts_needs_no_earlier_read() -> None:
+    connection = Scripted(Siblings())
+    perform(WORKLOADS["register"], connection, Op(0, "invoke", "delete", "k", 3), contexts=False)
+    assert connection.asked == [("delete", "k", None)]
+
+
+def test_the_history_has_no_quorum_and_no_lifetime_that_the_client_cannot_send() -> None:
+    put = Op(0, "invoke", "put", "k", 1, meta={"w": 3, "pw": 3, "ttl_seconds": 2})
+    get = Op(0, "invoke", "get", "k", meta={"r": 3, "pr": 3})
+    connection = Scripted(Siblings(), Siblings())
+    history = perform(WORKLOADS["deletes"], connection, put, get, keywords={"put": ("w",), "get": ()})
+    assert [op.invoke.meta for op in history.operations] == [{"w": 3, "context": []}, {}]
 
 
 def test_a_write_without_an_answer_is_info_and_a_refused_one_is_fail() -> None:

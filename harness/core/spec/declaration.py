@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from sunder.checkers.registry import find_checker
-from sunder.harness.core.spec.client import has_leader
+from sunder.harness.core.spec.client import has_leader, has_method, takes
 from sunder.harness.core.spec.database import Database, defines
 from sunder.harness.core.spec.guarantees import Checks, list_levels
+from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.maintenance import Operation, find_operations
-from sunder.harness.core.spec.parts import Membership, Replication, Tolerance
+from sunder.harness.core.spec.parts import Diagnostics, Membership, Replication, Tolerance
 from sunder.workloads import WORKLOADS
+from sunder.workloads.connection import METHODS
+from sunder.workloads.workload import KEYWORDS, Requests
 
 Declared = Database | type[Database]
 
@@ -29,6 +32,32 @@ def list_workloads(database: Declared) -> tuple[str, ...]:
     found = [name for name, workload in WORKLOADS.items() if workload.accepts(client)]
     found.sort(key=lambda name: (lacks_guarantee(database, name), -WORKLOADS[name].priority))
     return tuple(found)
+
+
+def describe_requests(database: Database) -> Requests:
+    """Returns what the client can send to single keys, and the checkers can judge."""
+    client, contexts = database.client, takes(database.client, "write", "context")
+    is_inspected = Diagnostics.of(database).inspector is not Inspector
+    is_built_in = is_inspected and not Replication.of(database).read_every_node
+    # The checkers of plain registers know no values that expire.
+    keywords = {
+        f: tuple(
+            name
+            for name in names
+            if takes(client, METHODS.get(f, f), name) and (contexts or name != "ttl_seconds")
+        )
+        for f, names in KEYWORDS.items()
+    }
+    sessions = list_levels(database).get("sessions")
+    return Requests(
+        contexts=contexts,
+        # Without a context, a delete would also remove siblings that its client has not read.
+        deletes=has_method(client, "delete") and takes(client, "delete", "context") == contexts,
+        keywords=keywords,
+        weak_quorums=is_built_in or (contexts and isinstance(sessions, dict) and "n" in sessions),
+        # Clients of the built-in store keep their keys, and get the values with every answer, so they nearly always know some.
+        reads_to_delete=not is_built_in,
+    )
 
 
 def list_maintenance(database: Declared) -> dict[str, Operation]:

@@ -18,7 +18,7 @@ from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.database import Database
-from sunder.harness.core.spec.declaration import find_replacement_family
+from sunder.harness.core.spec.declaration import describe_requests, find_replacement_family
 from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.pace import DENSE, STEADY, Pace
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
@@ -201,6 +201,7 @@ class Test:
         if cast("Any", self.rate) == "max":
             object.__setattr__(self, "rate", math.inf)
         object.__setattr__(self, "database", _bind(self.database, self))
+        object.__setattr__(self, "workload", self.workload.adapt(describe_requests(self.database)))
 
     @property
     def nodes(self) -> tuple[str, ...]:
@@ -287,6 +288,7 @@ class Test:
             n=replicas,
             hold_seconds=self.hold_seconds,
             streams=streams,
+            requests=describe_requests(self.database),
             of_client=self.workload.read_client(client),
             streams_deletes=streams and has_method(client, "delete"),
         )

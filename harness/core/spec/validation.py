@@ -8,7 +8,7 @@ from sunder.checkers.health.resources import RESOURCES
 from sunder.checkers.registry import find_checker
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core.spec import declaration, guarantees, live_judging
-from sunder.harness.core.spec.client import Node, has_leader, takes
+from sunder.harness.core.spec.client import Node, has_leader
 from sunder.harness.core.spec.database import defines
 from sunder.harness.core.spec.declaration import DAMAGES
 from sunder.harness.core.spec.declared_lines import Declared
@@ -54,11 +54,14 @@ def _of_workload(test: Test) -> Iterator[str]:
         yield f"these workloads cannot run together, because both use {both!r}: choose others, such as --workload register,queue"
     for part in parts_of(workload):
         yield from part.find_problems(test)
-    # A database that keeps siblings can run every workload that only reads and writes keys.
-    keeps_siblings = takes(database.client, "write", "context")
-    is_listed = {part.name for part in parts_of(workload)} <= {*declaration.list_workloads(database)}
-    if not is_listed and (isinstance(workload, PassThrough) or not keeps_siblings):
-        yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(declaration.list_workloads(database))}"
+    listed, requests = declaration.list_workloads(database), declaration.describe_requests(database)
+    # The list of a plain client is complete, if the client has one of its own.
+    may_choose = requests.contexts or not database.client.workloads
+    if not all(
+        part.name in listed or (may_choose and part.runs_on_request(database.client, requests))
+        for part in parts_of(workload)
+    ):
+        yield f"{database.name} cannot run the workload {workload.name}: use --workload {' or '.join(listed)}"
     if test.hold_seconds and not isinstance(workload, PassThrough):
         yield f"the setting hold has no effect in the workload {workload.name}: leave it out, or use --workload lock"
     if test.large_values and Tolerance.of(database).value_bytes_max == 0:

@@ -58,6 +58,9 @@ from sunder.nemeses.schedule import (
     follow_schedule,
     load_schedule,
 )
+from sunder.workloads import REGISTER
+from sunder.workloads.connection import Siblings
+from sunder.workloads.workload import Options, Requests
 
 Behaviour = Callable[["Scene", Op, Recorder], Awaitable[Any]]
 
@@ -757,3 +760,34 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
     session = open_session(open_cluster(database, world, schedule=schedule, concurrency=2))
     world.run(run_load(session))
     assert world.injections == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])
+
+
+def test_a_delete_that_lacks_a_context_follows_a_read_that_finds_a_value() -> None:
+    class Store:
+        node = "n1"
+
+        async def get(self, key: str, **quorum: Any) -> Siblings:
+            return Siblings((1,), "c1") if key == "full" else Siblings()
+
+        async def delete(self, key: str, *, context: str, **quorum: Any) -> Siblings:
+            sent.append((key, context))
+            return Siblings(shown=False)
+
+        def close(self) -> None: ...
+
+    class Deleting(Scene):
+        def open(self, process: int, node: str) -> Any:
+            return REGISTER.invoker(Store(), process, Options(requests=Requests(reads_to_delete=True)))
+
+    sent: list[tuple[str, str]] = []
+    ops = tuple(
+        TimedOp(time=i * MS, thread=0, f="delete", key=key, value=7, order=i)
+        for i, key in enumerate(("empty", "full"))
+    )
+    history = Deleting(lambda *_: asyncio.sleep(0)).run(follow_schedule(Schedule(concurrency=2, ops=ops)))
+    assert [(op.f, op.key) for op in history.client] == [
+        ("get", "empty"),
+        ("get", "full"),
+        ("delete", "full"),
+    ]
+    assert (sent, history.client[-1].invoke.meta) == ([("full", "c1")], {"context": [1]})

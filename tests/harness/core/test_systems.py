@@ -635,7 +635,7 @@ def test_a_database_needs_only_its_name() -> None:
 @pytest.mark.parametrize(
     ("said", "problem"),
     [
-        ({"system": "etcd", "workload": "cart"}, "use --workload register or set or cas-register"),
+        ({"system": "etcd", "workload": "bank"}, "use --workload register or set or cas-register"),
         (
             {"system": "redis", "nemesis": "membership"},
             "it has no `sunder.Membership` with `leave` and `join`",
