@@ -16,7 +16,7 @@ BUILT_IN = """
     collections.queue collections.partitioned_log registers.watch registers.lock transactions.write_skew
     collections.unique_ids dynamo.invariants health.availability health.outages registers.staleness health.logs
     health.crashes health.properties health.formation health.digests health.preload health.resources health.faults
-    health.restore
+    health.restore health.concerns
 """.split()  # noqa: SIM905  easier to read than a line for each
 """The modules of the built-in checkers. For example, `set_full` has the class `SetFull`. Worse anomalies come first."""
 

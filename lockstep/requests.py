@@ -179,6 +179,10 @@ class Supervisor(Protocol):
         """Returns all that the program has printed."""
         ...
 
+    def list_writes_after_errors(self, node: str) -> list[tuple[int, bool]]:
+        """Returns when the node wrote to a log soon after a file error, and whether the thread with the error did."""
+        ...
+
     def take_logs(self, node: str) -> bytes:
         """Returns what the program has printed, or written to log files, since the last call."""
         ...

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 
 from sunder.history import limits, plural
+from sunder.history.concerns import CONCERN
 from sunder.history.generator import (
     NEMESIS_THREAD,
     NEVER,
@@ -235,10 +236,9 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
 
 def describe_damaged_value(history: History) -> str:
-    """Says how the database has damaged a large value that it had acknowledged before the run. Returns "" if it has not."""
-    return next(
-        (str(op.value) for op in history.select_observations(SHORT_VALUES) if op.meta.get("damaged")), ""
-    )
+    """Says how a large value that was acknowledged before the run has come back damaged. Returns "" if none has."""
+    concerns = (op.value for op in history.select_observations(CONCERN))
+    return next((each["text"] for each in concerns if each["kind"] == "intact"), "")
 
 
 def read_value_limit(history: History) -> int | None:

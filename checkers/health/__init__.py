@@ -32,6 +32,9 @@ Faults make even a correct database misbehave. This package uses five rules to d
    `formation.py` that the nodes formed one cluster. Every operation may fail while a node is down, so the operations
    after its restart also count as a test of the crash.
 
+Whatever else a part of sunder sees, such as a file that no power loss reaches, it records as a concern. `concerns.py`
+turns each into an obligation that is broken or open, until the user waives it.
+
 An anomaly that sunder itself may have caused is not excused. Instead, `deviations.py` and `gaps.py` make the run
 unknown.
 

@@ -84,7 +84,9 @@ def _find_carrying_on_ns(timeline: FaultTimeline, episode: Episode) -> int:
         if op.type == "ok":
             goes_on = op.invoke.time > error_ns and is_write(op)
         else:
-            goes_on = op.end_ns > error_ns and op.error_class in ("damage", "other")
+            # "Try again" is an answer too, but only a write that was running can have got the file error.
+            is_hit = op.error_class == "unavailable" and op.invoke.time <= error_ns and is_write(op)
+            goes_on = op.end_ns > error_ns and (is_hit or op.error_class in ("damage", "other"))
         if goes_on:
             found_ns = min(found_ns, op.end_ns)
     return found_ns

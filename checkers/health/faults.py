@@ -58,7 +58,7 @@ from sunder.nemeses.fault import (
     spares_processes,
     tag_of,
 )
-from sunder.nemeses.harm import WHOLE_DISK, Harm
+from sunder.nemeses.harm import Harm
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
@@ -238,9 +238,7 @@ def _flaws(history: History, family: str) -> Iterator[str]:
         about, seen = description(op), seen_after(op)
         if family_of(op) != family or evidence(op).get("verified") is not True:
             continue
-        if timeline.harm_of(op) & WHOLE_DISK and UNCONFIRMED in seen:
-            yield str(seen[UNCONFIRMED])
-        elif op.f == "custom" and not seen_before(op) and (PRINTED in seen or not about.get("instant")):
+        if op.f == "custom" and not seen_before(op) and (PRINTED in seen or not about.get("instant")):
             what = "had an effect" if about.get("instant") else "lasted, and that `heal` ended it"
             yield f"nothing shows that the fault {family} {what}: give it an `observe` that returns what it changes"
         elif op.f == "partition" and (leak := _describe_leak(history, op)):

@@ -9,6 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.concerns import list_concerns
 from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.maintenance import group_attempts
 from sunder.checkers.health.steps import CANDIDATES, UNCONFIRMED, description, family_of, seen_after
@@ -110,7 +111,8 @@ def explain_unreached_data(history: History) -> str:
     losses = (
         seen_after(op) for op in history.nemesis if family_of(op) == POWER and not op.invoke.meta.get("heal")
     )
-    return next((str(each[UNCONFIRMED]) for each in losses if UNCONFIRMED in each), "")
+    outside = (each.text for _, each in list_concerns(history) if each.kind == "storage")
+    return next(outside, "") or next((str(each[UNCONFIRMED]) for each in losses if UNCONFIRMED in each), "")
 
 
 def add_up(parts: Iterable[Coverage]) -> dict[str, Counter[str]]:

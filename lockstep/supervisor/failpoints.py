@@ -129,6 +129,7 @@ class Failpoints:
         before = after = ""
         if self._fails_after is not None:
             if error := self._fail(self._name_operation(thread, arguments)):
+                self._node.file_error = thread, self._scheduler.now_ns
                 return -error
         elif self._changes_before is not None:
             after = self._count_change(thread, arguments)

@@ -70,6 +70,8 @@ class Kernel:
         except OSError:
             return False
         thread.log_lines = thread.log_lines + 1 if self.outputs.is_log(thread.node, descriptor) else 0
+        if thread.log_lines:
+            self.outputs.notice_log_write(thread)
         return 0 < thread.log_lines <= LOG_LINES_MAX
 
     def _note(self, process: Process, kind: Literal["start", "exit"]) -> None:

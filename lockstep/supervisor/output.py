@@ -26,6 +26,8 @@ Naming = Literal["rename", "exchange", "link"]
 
 ONE_OFF_NS = 100_000_000
 """A process writes a file such as a cache or a PID file within this time, and then leaves it alone."""
+AFTER_ERROR_NS = 1_000_000_000
+"""For this long after a file error, the supervisor notes which thread writes to a log."""
 MAPPED = re.compile(r"(?m) rw-s [^/\n]+(?!.*/hsperfdata_)(/.+)(?<! \(deleted\))$")
 """Matches a file that a process can write through memory, except for the counters of a JVM."""
 
@@ -43,7 +45,7 @@ class WrittenFile:
     place: str = ""
     """Its path after all renames."""
     is_ongoing: bool = False
-    """Whether its job has been writing to this place for longer than ONE_OFF_NS."""
+    """Whether some job has written to it for longer than ONE_OFF_NS. A job that has just started may not have yet."""
 
 
 class Outputs:
@@ -92,6 +94,12 @@ class Outputs:
         self._keep(thread.node, descriptor, content, offset, is_stderr=is_stderr)
         self._notice_use(thread, self._find(thread.node, descriptor))
 
+    def notice_log_write(self, thread: Thread) -> None:
+        node, now_ns = thread.node, self._scheduler.now_ns
+        if node.file_error and now_ns <= node.file_error[1] + AFTER_ERROR_NS:
+            is_own = thread is node.file_error[0]
+            node.writes_after_errors[now_ns] = is_own or node.writes_after_errors.get(now_ns, False)
+
     def notice_open(self, thread: Thread, path: str, will_succeed: Callable[[], bool]) -> None:
         """Captures the first time that a program opens a file of its data directory."""
         process, machine = thread.process, self.machines.get(thread.node)
@@ -137,7 +145,7 @@ class Outputs:
     def _notice_use(self, thread: Thread, file: WrittenFile) -> None:
         now_ns = self._scheduler.now_ns
         first_ns = self._first_writes_ns.setdefault((thread.process.job, file.place), now_ns)
-        file.is_ongoing = now_ns - first_ns > ONE_OFF_NS
+        file.is_ongoing |= now_ns - first_ns > ONE_OFF_NS
 
     def list_stores(self, node: Node, since_ns: int, spared: tuple[str, ...]) -> list[str]:
         """Implements the request of this name."""

@@ -93,6 +93,10 @@ class Node:
     """Decides the order in which its folders are listed."""
     worked_ns: int = 0
     """When one of its threads last made a step that was no turn of a cycle (deaths.py)."""
+    file_error: tuple[Thread, int] | None = None
+    """The thread that has got the latest injected file error, and when."""
+    writes_after_errors: dict[int, bool] = field(default_factory=dict[int, bool])
+    """When it wrote to a log soon after such an error, and whether the thread with the error did."""
 
 
 @dataclass(eq=False)

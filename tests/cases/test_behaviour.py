@@ -38,6 +38,7 @@ def run(folder: Path, faults: str, declared: tuple[str, str], words: str) -> str
         ("keeps-lock", FAILED_SYNC, NEEDS_RESTART, "INVALID", "Hung node: n1"),
         ("asserts-at-once", FAILED_SYNC, UNCHANGED, "VALID", "excused as `gives-up-at-once`"),
         ("asserts-later", FAILED_SYNC, UNCHANGED, "INVALID", "Crash: n1 exited"),
+        ("asserts-elsewhere", FAILED_SYNC, UNCHANGED, "UNKNOWN", "giving-up:n1: after a file error"),
         ("read-only", FAILED_SYNC, UNCHANGED, "UNKNOWN", "`needs_restart: [file-error]`"),
         ("read-only", FAILED_SYNC, NEEDS_RESTART, "VALID", "all checks passed"),
         ("forgets", CRASH, UNCHANGED, "INVALID", "Lost write"),

@@ -257,6 +257,8 @@ FILE_ERROR = step(9, "error-at-failpoint", "n1", takes=1, kills=False) + step(12
         ("shuts-down", 11.5, FILE_ERROR + call(11, takes=0.5)),
         ("gives-up-at-once", 11, FILE_ERROR + call(10.1, "get") + call(10.2, client=1) + call(10.3, error="closed")),
         ("gives-up-at-once", 11, FILE_ERROR + call(9.5, error="EIO") + call(9.9, takes=0.2)),
+        ("gives-up-at-once", 10.1, FILE_ERROR + call(9.9, error="try again", takes=0.2)),
+        ("gives-up-at-once", 11, FILE_ERROR + call(10.1, error="try again")),
         ("gives-up-at-once", 10.3, FILE_ERROR + call(10.1, takes=0.2)),
         ("gives-up-at-once", 10.1, FILE_ERROR + call(9.9, error="EIO", takes=0.2)),
     ],

@@ -150,11 +150,6 @@ def test_only_a_method_of_a_momentary_fault_can_do_without_observe() -> None:
     )
 
 
-def test_one_power_loss_that_misses_a_file_spoils_the_others() -> None:
-    steps = did("power-loss", N1), did("power-loss", N1, after={"unconfirmed": "outside"}), did("restart", N1)
-    assert open_ones("power", *steps) == {"fault:power": "outside"}
-
-
 LEAK = """
     nemesis invoke partition {"blocked":BLOCKED} family=partition
     nemesis ok     partition {"verified":true}

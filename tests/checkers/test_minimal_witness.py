@@ -37,6 +37,7 @@ WHOLE = {
     "restore": "one observation or two failed restores prove it",
     "api": "a case is a single operation",
     "digests": "the first and the last answer of two members prove it",
+    "concerns": "one observation proves it",
     "preload": "one observation proves it",
     "resources": "one sample proves it, or only the whole history",
     "faults": "it never condemns",

@@ -135,6 +135,7 @@ WITHOUT = {
     "invariants": "the simulator has already judged each invariant",
     "formation": "tests/harness/core/test_formation.py and tests/fooling have every case",
     "restore": "test_restore.py and tests/fooling have every case",
+    "concerns": "whatever records a concern has already judged it",
     "preload": "its definition is a comparison of what was written and what was read",
     "resources": "its definition is a comparison with a limit; tests/harness/core/test_resources.py has shapes of growth",
     "digests": "tests/harness/core/test_digests.py has every case",

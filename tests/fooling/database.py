@@ -67,6 +67,17 @@ class WithSiblings(Connection):
         self.ask("put", key, value, context or [])
 
 
+class WithDeletes:
+    """Deletes by writing None."""
+
+    def read(self, key):
+        found = super().read(key)
+        return sunder.Siblings([each for each in found.values if each is not None], context=found.context)
+
+    def delete(self, key, context):
+        self.write(key, None, context)
+
+
 class IgnoresItsNode:
     """Connects to n1, whichever node it is opened for."""
 

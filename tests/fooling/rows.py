@@ -82,6 +82,7 @@ BACKUP = {"backup": ("backup",)}
 WINDOWS = {"windows": True}
 """No option of sunder: test_fooling.py lets such a run count as long."""
 PLAIN = {**ANYWHERE, **dict.fromkeys(("properties", "backup", "preload", "earlier", "waiver"), ("no",))}
+ONLY_SIBLINGS = {**PLAIN, "level": ("siblings",)}
 
 VARIANTS = {
     # Correct
@@ -159,7 +160,7 @@ VARIANTS = {
     "fault-only-prints": Variant("unknown", "fault:unobserved", ("at: 3.5s, fault: unobserved, nodes: n1",)),
     "alarms-go-nowhere": Variant("unknown", "log:n3", (ARM,)),
     "writes-outside-its-data": Variant(
-        "unknown", "fault:power", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",)
+        "unknown", "storage:n1", ("at: 3.5s, fault: power-loss, nodes: n1, for: 0.3s",)
     ),
     "standby-hangs": Variant(
         "unknown",
@@ -210,6 +211,18 @@ VARIANTS = {
         world="docker",
     ),
     "forgets-old-keys": Variant("invalid", DATA, ("at: 6s, fault: arm, nodes: all",), PLAIN, options=WINDOWS),
+    # Other workloads get the guarantee of the register
+    "ignores-deletes": Variant(
+        "invalid",
+        "resurrection",
+        needs=ONLY_SIBLINGS,
+        client="WithDeletes",
+        options={"workload": "deletes", "time": "2s"},
+    ),
+    # Concerns
+    "cuts-large-values": Variant(
+        "invalid", "intact:values", needs=ONLY_SIBLINGS, options={"large_values": True, "time": "1s"}
+    ),
 }
 
 Row = tuple[str, dict[str, str]]

@@ -54,6 +54,10 @@ class Node:
         key, value, replaced = entry
         is_wrong = DEFECT == "copies-an-entry-wrongly" and not self.is_primary and len(self.entries) == 30
         self.entries.append([key, "wrong", replaced] if is_wrong else entry)
+        if DEFECT == "ignores-deletes" and value is None:
+            return
+        if DEFECT == "cuts-large-values" and isinstance(value, str):
+            value = value[:1000]
         if DEFECT == "drops-siblings" or replaced is None:
             self.values[key] = [value]
         elif DEFECT == "keeps-siblings":

@@ -14,12 +14,14 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.logs.alarms import EXCEPTIONS_MAX, MATCHES_MAX, TRACE_LINES_MAX, scan
 from sunder.harness.core.logs.assertions import read_assertions
+from sunder.harness.core.logs.file_errors import find_unrelated_assertion
 from sunder.harness.core.spec.declared_lines import Declared
 from sunder.harness.core.spec.guarantees import list_expected_exits
 from sunder.harness.core.spec.parts import Diagnostics
 from sunder.harness.core.spec.running_world import Output
 from sunder.history.alarms import Exit, Match, Processes
 from sunder.history.cluster_state import STOPPED
+from sunder.history.concerns import CONCERN
 from sunder.history.generator import MS, SECOND
 from sunder.history.recorder import Recorder
 
@@ -85,7 +87,10 @@ class AlarmWatch:
     def finish(self, processes: Processes | None) -> None:
         """Records the exits and alarms after the nodes have stopped. `processes` is None if the run has ended early."""
         exits = self._world.list_exits() if processes is None else processes.exits
-        matches, meta = self._scan(self._read_outputs(), exits)
+        matches, meta = self._scan(outputs := self._read_outputs(), exits)
+        for node, output in outputs.items():
+            if concern := find_unrelated_assertion(node, matches[node], output, self._expected):
+                self._recorder.observe(CONCERN, concern)
         if processes is None:
             self._record_new_matches(matches)
             self._record_new_exits(exits)

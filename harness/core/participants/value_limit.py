@@ -4,9 +4,9 @@ The *trial* writes values of growing size. It runs on a separate cluster, which 
 it does no harm if an oversized value kills a server, or blocks its log. It uses the operations of the workload, and no
 checker judges them.
 
-The limit is reached when a write is refused or a node crashes. A truncated value also counts as the limit, because the
-client may have truncated it, but sunder warns about it. A value with changed bytes does not count as a limit: the run
-then uses values of that size, so that its checkers can report the corruption.
+The limit is reached when a write is refused or a node crashes. A value that was acknowledged, and then comes back cut or
+changed, makes the run invalid, whether the client or the database has damaged it. If its bytes have changed, the run
+also uses values of that size, so that its checkers can show the corruption with operations.
 """
 
 from collections.abc import Iterator
@@ -20,6 +20,7 @@ from sunder.harness.core.cluster.controls import OWN_READ_S, POLL_S, list_signal
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
+from sunder.history.concerns import CONCERN, build_damage_concern
 from sunder.history.generator import SECOND, Ask
 from sunder.history.op import SHORT_VALUES, Op
 from sunder.nemeses.schedule import VALUE_LIMIT
@@ -49,10 +50,10 @@ class ValueLimit(Participant):
         session, test = self.session, self.session.test
         if not test.lacks_value_limit:
             session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
-            tried = test.schedule if test.schedule and not test.trial_problem else test
+            tried = test.schedule if test.schedule and test.tried_bytes_max is None else test
             if tried.trial_problem or not test.value_bytes_max:
                 problem = tried.trial_problem or "no size has passed their trial"
-                self._record_problem(problem, is_damage=tried.trial_saw_damage is True)
+                self._record_problem(problem, is_damage=test.trial_saw_damage)
             return
         session.stopping.set()
         parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]
@@ -69,8 +70,9 @@ class ValueLimit(Participant):
             session.recorder.observe(VALUE_LIMIT, size // MARGIN)
 
     def _record_problem(self, problem: str, *, is_damage: bool) -> None:
-        meta: dict[str, Any] = {"damaged": True} if is_damage else {}
-        self.session.recorder.observe(SHORT_VALUES, problem, **meta)
+        if is_damage:
+            self.session.recorder.observe(CONCERN, build_damage_concern(problem))
+        self.session.recorder.observe(SHORT_VALUES, problem)
 
 
 class _Trial:

@@ -323,6 +323,8 @@ class Output(NamedTuple):
     """The log files that the node has written too, by their paths."""
     is_stderr: bool = True
     """Whether this log is the standard error, where a crashing process would write its last message."""
+    writes_after_errors: Sequence[tuple[int, bool]] = ()
+    """When the node wrote to a log soon after an injected file error, and whether the thread with the error did."""
 
 
 class Summary(NamedTuple):

@@ -347,8 +347,15 @@ class Test:
 
     @property
     def lacks_value_limit(self) -> bool:
-        """Whether a trial must first find the limit for large values."""
-        return self._find_value_limit() is None
+        """Whether a trial must first find the limit for large values.
+
+        A replay repeats a trial that has seen damage, because the database may have been mended since.
+        """
+        is_known = self.tried_bytes_max is not None or Tolerance.of(self.database).value_bytes_max is not None
+        saw_damage = (
+            self.large_values and self.schedule is not None and self.schedule.trial_saw_damage is True
+        )
+        return self._find_value_limit() is None or (saw_damage and not is_known)
 
     def _find_value_limit(self) -> int | None:
         recorded = self.schedule.value_bytes_max if self.schedule else None

@@ -24,11 +24,13 @@ from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.start_order import StartOrder
 from sunder.harness.worlds.processes import STOP_S, Processes, restart, states
 from sunder.history import alarms
+from sunder.history.concerns import Concern
 from sunder.history.generator import NEVER
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.disk import MendDisk
 from sunder.nemeses.failpoint import FailpointFault, PowerLossAtFailpoint, StopAtFailpoint
 from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, spares_processes
+from sunder.nemeses.harm import WHOLE_DISK
 from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFault, Restart, Resume, Stop
 from sunder.nemeses.target import nodes_in
 
@@ -44,7 +46,7 @@ class Injector:
         watch: ProcessWatch,
         provider: Provider,
         now_ns: Callable[[], int],
-        report: Callable[[alarms.Deviation], None],
+        report: Callable[[alarms.Deviation | Concern], None],
         failpoints: Sequence[str],
     ) -> None:
         self._watch, self._nodes, self._provider = watch, watch.nodes, provider
@@ -128,8 +130,19 @@ class Injector:
         assert not isinstance(fault, ClientFault) and set(nodes_in(fault)) <= self._nodes.keys(), fault
         if isinstance(fault, FailpointFault):
             return await self._inject_at_failpoint(fault)
+        if fault.harm & WHOLE_DISK:
+            await concurrently(self._notice_outside_files(self._nodes[name]) for name in nodes_in(fault))
         # MendDisk also ends disk faults of other families, so allow it even if its own family does not work.
         return await self._mechanism(fault.family, heals=isinstance(fault, MendDisk)).inject(fault)
+
+    async def _notice_outside_files(self, node: RunningNode) -> None:
+        """Records a concern if the database writes to files that no disk fault reaches."""
+        if files := await node.written_outside():
+            text = (
+                f"{node.name} writes to {files[0]}, which disk faults do not reach, because it is outside "
+                f"{node.program.directory}. Move the file into `data`. If it is a log, name it in `logs`"
+            )
+            self._report(Concern("storage", node.name, text))
 
     async def _stop_nodes(self, fault: Stop, held_ns: int = 0) -> Evidence:
         evidence = await self._processes.inject(fault, held_ns=held_ns)

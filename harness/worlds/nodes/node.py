@@ -302,6 +302,10 @@ class RunningNode(ABC):
         """Returns the stack of a process at its exit, for `Exit.stack`. Empty if it is unknown."""
         return ()
 
+    def list_writes_after_errors(self) -> list[tuple[int, bool]]:
+        """Returns `Output.writes_after_errors`, with monotonic times."""
+        return []
+
     def find_gap(self, ended: Exit) -> Gap | None:
         """Returns the missing feature of Linux (see `list_gaps`) that may have caused an exit, or None."""
         return None

@@ -48,6 +48,7 @@ from sunder.harness.worlds.nodes.provider import Provider
 from sunder.harness.worlds.nodes.transport import NodeTransport
 from sunder.history import alarms
 from sunder.history.cluster_state import ClusterState
+from sunder.history.concerns import CONCERN, Concern
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
@@ -142,8 +143,8 @@ class NodesWorld:
     def report_to(self, recorder: Recorder) -> None:
         self._recorder = recorder
 
-    def _report(self, deviation: alarms.Deviation) -> None:
-        self._recorder.observe(alarms.DEVIATION, deviation)
+    def _report(self, seen: alarms.Deviation | Concern) -> None:
+        self._recorder.observe(CONCERN if isinstance(seen, Concern) else alarms.DEVIATION, seen)
 
     def summary(self) -> Summary:
         addresses = {
@@ -347,7 +348,9 @@ class NodesWorld:
         return await self._logs.take(self._watch.all[node])
 
     def output(self, node: str) -> Output:
-        return self._logs.read(self._watch.all[node], self._started_ns or 0)
+        running, zero_ns = self._watch.all[node], self._started_ns or 0
+        writes = [(at_ns - zero_ns, is_own) for at_ns, is_own in running.list_writes_after_errors()]
+        return self._logs.read(running, zero_ns)._replace(writes_after_errors=writes)
 
     # Clients
 

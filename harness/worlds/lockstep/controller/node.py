@@ -147,6 +147,9 @@ class SimulatedNode(RunningNode):
     def list_gaps(self) -> list[Gap]:
         return [_convert_gap(each) for each in supervisor.list_gaps(self.name) if each.failed_ns is None]
 
+    def list_writes_after_errors(self) -> list[tuple[int, bool]]:
+        return supervisor.list_writes_after_errors(self.name)
+
     def find_stack(self, ended: Exit) -> tuple[Frame, ...]:
         if ended.how not in (ENDLESS_LOOP, RESTARTED, VANISHED, *FATAL_SIGNALS):
             return ()

@@ -23,7 +23,6 @@ from sunder.machine.disk.journal import READ_BYTES, Draws
 from sunder.machine.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence
-from sunder.nemeses.harm import WHOLE_DISK
 from sunder.nemeses.process import PowerLoss
 
 WITH_FUSE = {
@@ -127,15 +126,12 @@ class Disks(Mechanism):
             await self._ask(node.name, DiskRequest("probe"))
 
     async def inject(self, fault: DiskFault) -> Evidence:
-        hit = [self.nodes[name] for name in fault.nodes] if fault.harm & WHOLE_DISK else []
-        missed = next(filter(None, await concurrently(map(_missed_files, hit))), "")
         evidence = await self._faults.inject(fault)
-        if isinstance(fault, PowerLoss) and not (evidence.verified or missed):
-            missed = await self._explain_empty(hit)
+        if evidence.verified or not isinstance(fault, PowerLoss):
+            return evidence
+        why = await self._explain_empty([self.nodes[name] for name in fault.nodes])
         return (
-            msgspec.structs.replace(evidence, after={**evidence.after, UNCONFIRMED: missed})
-            if missed
-            else evidence
+            msgspec.structs.replace(evidence, after={**evidence.after, UNCONFIRMED: why}) if why else evidence
         )
 
     async def _explain_empty(self, nodes: list[RunningNode]) -> str:
@@ -194,13 +190,3 @@ class Disks(Mechanism):
             "grep -q 'Input/output error'"
         )
         return not reply.status
-
-
-async def _missed_files(node: RunningNode) -> str:
-    """Returns a message if the database writes to files that no disk fault reaches, or else ""."""
-    if not (files := await node.written_outside()):
-        return ""
-    return (
-        f"{node.name} writes to {files[0]}, which disk faults do not reach, because it is outside {node.program.directory}. "
-        "Move the file into `data`. If it is a log, name it in `logs`"
-    )

@@ -57,18 +57,20 @@ def test_a_run_stays_below_the_limit_that_its_trial_has_found(tmp_path: Path, se
         "1s", "0.3s"
     )
     done = python("-m", "sunder", *words.split(), at=tmp_path)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == bool(limit), done.stdout + done.stderr
     history = read_journal(find_history(tmp_path / "runs/latest"))
     assert (read_value_limit(history), bool(describe_damaged_value(history))) == (limit, bool(limit))
     said = (
-        "larger values, because a trial with 8,192 bytes failed: the value was acknowledged, but came back cut to 5,000"
+        "Damaged value: a trial with 8,192 bytes failed: the value was acknowledged, but came back cut to 5,000"
         if limit
         else "large values, because a trial with 2,048 bytes failed: "
     )
     assert said in " ".join(done.stdout.split())
-    assert (f"the limit for large values was {limit:,} bytes" in " ".join(done.stdout.split())) == bool(limit)
     again = python("-m", "sunder", "replay", "runs/latest", "--plugin", "tiny_store.py", at=tmp_path)
     assert "byte for byte" in again.stdout, again.stdout + again.stderr
+    (tmp_path / "tiny_store.py").write_text(code)
+    mended = python("-m", "sunder", "replay", "runs/latest", "--plugin", "tiny_store.py", at=tmp_path)
+    assert " valid: all checks passed" in " ".join(mended.stdout.split()), mended.stdout + mended.stderr
 
 
 def change_values(place: Path, how: str) -> None:
@@ -87,15 +89,15 @@ def test_changed_bytes_are_a_failure_and_no_limit(tmp_path: Path) -> None:
 
 
 @pytest.mark.nightly
-def test_a_campaign_warns_of_cut_values_and_names_a_crash_that_never_happened(tmp_path: Path) -> None:
+def test_a_campaign_fails_for_cut_values_and_names_a_crash_that_never_happened(tmp_path: Path) -> None:
     change_values(tmp_path, "value[:5000]")
     store = tmp_path / "tiny_store.py"
     store.write_text(store.read_text().replace("; python3", "; timeout 1d python3"))
     defaults = "system: tiny, world: lockstep, nodes: 1, time: 1s, nemesis: none, large_values: true, crashed_start: true"
     (tmp_path / "night.yaml").write_text(f"defaults: {{{defaults}}}\nworkloads: register\nseeds: 1\n")
     done = python("-m", "sunder", "campaign", "night.yaml", "--plugin", "tiny_store.py", at=tmp_path)
-    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.returncode == 1, done.stdout + done.stderr
     summary = json.loads((tmp_path / "runs/night/summary.json").read_text())
-    assert "Large values may lose data, because a trial with 8,192 bytes failed" in summary["text"]
+    assert "To fix: Damaged value" in summary["text"]
     assert "a crash in the first start" in str(summary["never"])
     assert "value_bytes_max" in (tmp_path / "runs/night/index.html").read_text()

@@ -1,0 +1,66 @@
+"""Turns each concern that sunder has recorded into an obligation, so that none ends as a footnote.
+
+A concern is something suspicious that no operation of a client shows, such as a file that no power loss reaches. The
+code that sees it records a `Concern`, and says whether it proves a bug. No checker needs a condition for it.
+"""
+
+from collections.abc import Iterator
+
+from sunder.checkers.health.steps import UNCONFIRMED, seen_after
+from sunder.checkers.observations import read_observations
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, mark_unmet
+from sunder.history.concerns import CONCERN, Concern, build_damage_concern
+from sunder.history.history import History, Operation
+from sunder.history.op import SHORT_VALUES, Header
+
+
+class Concerns(Checker):
+    name = "concerns"
+    claim = "nothing that sunder has seen beside the operations speaks against the run"
+    subject = "run"
+    guarantee = bool
+    kinds = {
+        "intact": "acknowledged {} come back unchanged",
+        "storage": "{} keeps all its data where disk faults reach it",
+        "giving-up": "{} gives up after a file error only because of this error",
+    }
+
+    @classmethod
+    def list_obligations(cls, header: Header) -> list[str]:
+        return []
+
+    @classmethod
+    def notices(cls, history: History) -> bool:
+        return bool(history.select_observations(CONCERN)) or any(_list_older_records(history))
+
+    def check(self, history: History) -> Verdict:
+        seen = list_concerns(history)
+        found = [
+            anomaly(each.kind, None, each.text, [(op, "sunder saw it")], obligation=each.obligation)
+            for op, each in seen
+            if each.is_bug
+        ]
+        proofs = [mark_unmet(each.obligation, each.text) for _, each in seen if not each.is_bug]
+        scope = None if seen else Scope.of_run(history, 1, "runs", history.header.nodes)
+        return conclude(history, self, found, judged=bool(seen) or None, proofs=proofs, scope=scope)
+
+
+def list_concerns(history: History) -> list[tuple[Operation, Concern]]:
+    """Returns the first concern of each obligation, with its record. One that proves a bug takes precedence."""
+    first: dict[str, tuple[Operation, Concern]] = {}
+    seen = [*read_observations(history, CONCERN, Concern), *_list_older_records(history)]
+    for op, each in sorted(seen, key=lambda pair: not pair[1].is_bug):
+        first.setdefault(each.obligation, (op, each))
+    return [*first.values()]
+
+
+def _list_older_records(history: History) -> Iterator[tuple[Operation, Concern]]:
+    """Yields the concerns that older histories have in other records."""
+    for op in history.select_observations(SHORT_VALUES):
+        if op.meta.get("damaged"):
+            yield op, build_damage_concern(str(op.value))
+    for op in history.nemesis:
+        node, is_outside, _ = (text := str(seen_after(op).get(UNCONFIRMED))).partition(" writes to ")
+        if is_outside:
+            yield op, Concern("storage", node, text)
