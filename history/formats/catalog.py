@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import re
 from collections.abc import Iterator, Sequence
 from itertools import chain
@@ -16,6 +17,7 @@ from sunder.history import limits
 from sunder.history.formats.edn import SPACE
 from sunder.history.formats.events import Format
 from sunder.history.formats.meaning import Reading, interpret
+from sunder.history.formats.unknown_fields import list_alternatives
 from sunder.history.history import Malformed
 from sunder.history.op import BOM, FORMAT
 from sunder.history.stored import without_gc
@@ -148,13 +150,21 @@ def parse_history(body: bytes, options: FormatOptions = GUESS, folder: Path | No
         known = _beside(known, folder)
     if options.nil_reads:
         known = msgspec.structs.replace(known, nil_reads=options.nil_reads)
-    model, initial = options.model, options.initial
-    meanings, value_field = options.meanings, options.value_field
+    read = functools.partial(
+        interpret,
+        format=known,
+        model=options.model,
+        initial=options.initial,
+        meanings=options.meanings,
+        value_field=options.value_field,
+    )
     try:
         body = known.rewritten(body)
-        found = interpret(
-            known.read(body), known, model=model, initial=initial, meanings=meanings, value_field=value_field
-        )
+        alternatives = list_alternatives(events := known.read(body))
+        found = read(events)
+        for each in alternatives:
+            with contextlib.suppress(Malformed):  # the field cannot have this meaning
+                found = found.with_alternative(read(each.apply(known.read(body))), each.question)
         return msgspec.structs.replace(found, message=limits.printable(found.message))
     except Malformed as problem:
         # The message may quote text from the file. This text may be long and contain control characters.

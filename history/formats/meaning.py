@@ -40,6 +40,7 @@ from sunder.history.formats.notations import (
     usual,
 )
 from sunder.history.formats.several_keys import as_transactions
+from sunder.history.formats.unknown_fields import move_keys_to_invocations
 from sunder.history.history import History, Malformed
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 
@@ -64,6 +65,11 @@ NIL_UNCLEAR = (
 COUNTER_UNCLEAR = (
     "some reads of the counter are wrong, but Maelstrom's counters guarantee only their final reads; add `--model counter` "
     "if every read must be right, or `--model pn-counter` if only the final reads must"
+)
+
+SET_UNCLEAR = (
+    "no single order of the adds explains all reads, but a replicated set promises none; add `--model set-full` if "
+    "there must be one, or `--model g-set` if every element must only arrive in the end"
 )
 
 MAPS_UNCLEAR = (
@@ -95,6 +101,13 @@ class Reading(msgspec.Struct, frozen=True, kw_only=True):
         if known := self.ambiguity:
             ambiguity = msgspec.structs.replace(known, other=known.other.with_ambiguity(ambiguity))
         return msgspec.structs.replace(self, ambiguity=ambiguity)
+
+    def with_alternative(self, other: Reading, question: str) -> Reading:
+        """Returns a copy with a reading that is neither weaker nor stricter. It is examined first."""
+        if not other.judged_by:
+            return self
+        other = other.with_ambiguity(self.ambiguity) if self.ambiguity else other
+        return msgspec.structs.replace(self, ambiguity=Ambiguity(other, question, is_weaker=False))
 
 
 class Ambiguity(msgspec.Struct, frozen=True):
@@ -132,6 +145,8 @@ def interpret(
     name = model or guess(events, has_pairs=has_pairs)
     if name == "counter" and format.final_reads and not model:
         name = "g-counter"
+    if name == "set-full" and not model and _is_replicated_set(events, format):
+        name = "g-set"
     if name not in DATA_TYPES:
         history = History(_header(format, UNJUDGED, {}), translate(events, UNJUDGED, keyed=False))
         what = f"read as {format.called} " + (
@@ -166,12 +181,24 @@ def interpret(
         # Maelstrom writes no JSON, so judge every read in a JSON file.
         every = read_as(DATA_TYPES["counter"])
         return every if format.syntax == "json" else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
+    if name == "set-full" and not model and "add" in events.f:
+        unordered = msgspec.structs.replace(
+            chosen, parameters={**chosen.parameters, "consistency": "eventual"}
+        )
+        return found.with_ambiguity(Ambiguity(read_as(unordered), SET_UNCLEAR))
     if name == "register" and several:
         other = interpret(several, format, model="txn", initial=initial)
         if not doubt_guess(other):
             found = msgspec.structs.replace(found, is_guessed=False)
         return found.with_ambiguity(Ambiguity(other, MAPS_UNCLEAR, is_weaker=False))
     return found
+
+
+def _is_replicated_set(events: Events, format: Format) -> bool:
+    """Whether a set is one of Maelstrom's, whose nodes each see the adds in their own order."""
+    has_final_reads = format.final_reads or any(more.get("final") for more in events.more.values())
+    names = events.list_names()
+    return "broadcast" in names or (has_final_reads and names <= {"add", "read"})
 
 
 def _normalise(
@@ -181,6 +208,7 @@ def _normalise(
     dropped = events.dropped
     if format.syntax is not None:
         events = chronological(events)
+    move_keys_to_invocations(events)
     if meanings:
         events = rename_operations(events, meanings, dropped)
     mark_usual_transactions(events)

@@ -3,8 +3,6 @@
 import re
 from array import array
 from collections.abc import Iterator
-from contextlib import suppress
-from datetime import UTC, datetime
 from itertools import islice
 from sys import intern
 from typing import Any, cast
@@ -12,6 +10,7 @@ from typing import Any, cast
 from sunder.history.formats import edn
 from sunder.history.formats.events import EDN, TYPES, Events, Format, starts_like
 from sunder.history.formats.notations import first_step, token
+from sunder.history.formats.unknown_fields import read_time_ns
 from sunder.history.history import Malformed
 
 _MORE = {
@@ -41,9 +40,6 @@ _USUAL = re.compile(rf"(?:#jepsen\.history\.Op)?{{(?::(?:{_ENTRY})(?:[,\s]++|(?=
 
 BATCH_EVENTS = 1024
 """The number of events whose values are decoded together."""
-
-SECONDS_MAX = 9e9
-"""Floating-point times below this number are in seconds."""
 
 Fields = tuple[int | str, str, str, Any, int, dict[str, Any]]
 """The arguments of `Events.append`."""
@@ -117,7 +113,7 @@ def _event(text: str, at: int) -> tuple[Fields, int]:
     if not isinstance(form, dict):
         edn.wrong(text, at, "this is not an operation; each operation is a map with :process, :type and :f")
     try:
-        return fields(cast("dict[Any, Any]", form)), after
+        return fields(respell(cast("dict[Any, Any]", form))), after
     except Malformed as problem:
         edn.wrong(text, at, str(problem))
 
@@ -144,23 +140,23 @@ def fields(op: dict[Any, Any]) -> Fields:
     more = {name: op[key] for key, name in _MORE.items() if op.get(key) is not None}
     if f == "acquire" and kind == "ok" and (fence := token(op)) is not None:
         more["token"] = fence
-    if kind == "ok" and not _KNOWN.issuperset(op):
+    if not _KNOWN.issuperset(op):
         rest = ((key, value) for key, value in op.items() if key not in _KNOWN and value is not None)
         more["other"] = {
             key: value for key, value in rest if "token" not in more or token({key: value}) is None
         }
-    return process, kind, str(f or "").removeprefix(":"), op.get("value"), _nanoseconds(time), more
+    if (time_ns := time if type(time) is int else read_time_ns(time)) is None and time is not None:
+        more.setdefault("other", {})["time"] = time
+    return process, kind, str(f or "").removeprefix(":"), op.get("value"), time_ns or 0, more
 
 
-def _nanoseconds(time: Any) -> int:
-    """Converts a time: whole nanoseconds, a fraction of seconds, or text such as `2026-01-05T10:00:01.123Z`."""
-    if isinstance(time, str):
-        with suppress(ValueError):
-            at = datetime.fromisoformat(time)
-            time = (at if at.tzinfo else at.replace(tzinfo=UTC)).timestamp()
-    if isinstance(time, float) and 0 < time < SECONDS_MAX:
-        time = int(time * 1e9)
-    return int(time) if isinstance(time, int) else 0
+def respell(op: dict[Any, Any]) -> dict[Any, Any]:
+    """Gives known fields their usual names, such as `key` for `Key`, which is how Go writes it."""
+    if _KNOWN.issuperset(op):
+        return op
+    usual = {name: str(name).removeprefix(":").lower() for name in op if name not in _KNOWN}
+    renamed = {name: each for name, each in usual.items() if each in _KNOWN and each not in op}
+    return {renamed.get(name, name): value for name, value in op.items()} if renamed else op
 
 
 _KEYED = r":f\s+:(?:get|put|append)\b[^{}]{0,400}:key\b|:key\b[^{}]{0,400}:f\s+:(?:get|put|append)\b"

@@ -8,8 +8,9 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.harness.plugins.formats.jepsen_edn import fields
+from sunder.harness.plugins.formats.jepsen_edn import fields, respell
 from sunder.history.formats.events import JSON, Events, Format, starts_like
+from sunder.history.formats.unknown_fields import SECONDS_MAX
 from sunder.history.history import Malformed
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
 
@@ -29,7 +30,11 @@ def read_jepsen_json(body: bytes) -> Events:
                 f"this is not an array of operations ({describe_decoding_error(problem)}); use an intact copy"
             ) from None
     events = Events(partial(_line_of, body, array))
+    ops = [*map(respell, ops)]
+    has_fractions = any(type(op.get("time")) is float for op in ops)
     for row, op in enumerate(ops):
+        if has_fractions and type(op.get("time")) is int and abs(op["time"]) < SECONDS_MAX:
+            op["time"] = float(op["time"])  # many programs write 2.0 as 2
         try:
             process, kind, f, value, time, more = fields(op)
         except Malformed as problem:
@@ -80,7 +85,7 @@ FORMATS = (
     Format(
         "jepsen-json",
         "a Jepsen history in JSON",
-        starts_like(JSON, r'"(?:type|process|f)"\s*:|^\s*\[\s*\]\s*$'),
+        starts_like(JSON, r'"(?i:type|process|f)"\s*:|^\s*\[\s*\]\s*$'),
         read_jepsen_json,
         syntax="json",
         stored="history.json",

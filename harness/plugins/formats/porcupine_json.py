@@ -41,6 +41,8 @@ class _Action(NamedTuple):
     result: Any
     other: dict[str, Any]
     """The fields of its output besides the value."""
+    unknown: dict[str, Any]
+    """The fields of its input besides the operation, the key and the value."""
 
 
 _ARRAY = msgspec.json.Decoder(list[PorcupineRow])
@@ -66,11 +68,12 @@ def read_porcupine_json(body: bytes) -> Events:
     clients = clients_of([row.client_id for row in rows], calls)
     actions = [_read_action(row, number) for number, row in enumerate(rows, 1)]
     for time, is_end, number in in_order(calls):
-        f, key, value, result, other = actions[number]
+        f, key, value, result, other, unknown = actions[number]
         kind = "invoke" if not is_end else "info" if rows[number].output is None else "ok"
         # Go writes every field of an output. Those of a change are usually empty.
         shown = result if kind == "ok" and (f == "get" or result) else value
-        events.append(clients[number], kind, f, shown, int(time), key=key)
+        more = {"other": unknown} if unknown and not is_end else {}
+        events.append(clients[number], kind, f, shown, int(time), key=key, **more)
         events.dropped.update(map(field, other))
     return events
 
@@ -105,7 +108,8 @@ def _key_value(row: PorcupineRow) -> _Action:
     if isinstance(result, dict) and result:
         other = _lowercase(cast("dict[str, Any]", result))
         result = other.pop("value")
-    return _Action(f, asked.get("key", "register"), None if f == "get" else value, result, other)
+    unknown = {name: each for name, each in row.input.items() if name.lower() not in ("op", "key", "value")}
+    return _Action(f, asked.get("key", "register"), None if f == "get" else value, result, other, unknown)
 
 
 def _lowercase(fields: dict[str, Any]) -> dict[str, Any]:

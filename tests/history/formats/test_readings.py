@@ -160,3 +160,107 @@ def test_a_compressed_history_of_sunder_is_judged(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl.gz"
     file.write_bytes(gzip.compress("".join(f"{json.dumps(each)}\n" for each in (header, *ops)).encode()))
     assert "Phantom value" in sunder.check(file).message
+
+
+def in_keys(field: str, last: int) -> list[dict[str, Any]]:
+    """Returns writes of 1 and 2 to x, a write of 1 to y, and a read of x."""
+    found = events(write(1), write(2), write(1), read(last))
+    return [{**each, field: key} for each, key in zip(found, "xxxxyyxx", strict=True)]
+
+
+@pytest.mark.parametrize("field", ["Key", "KEY", ":key"])
+def test_the_key_may_be_spelt_in_any_case(field: str) -> None:
+    assert [sunder.check(in_keys(field, last)).verdict for last in (2, 1)] == ["valid", "invalid"]
+
+
+def test_the_key_may_be_only_in_the_completions() -> None:
+    late = [{**each, "key": None} if each["type"] == "invoke" else each for each in in_keys("key", 1)]
+    assert "Stale read: get of x" in sunder.check(late).message
+
+
+@pytest.mark.parametrize("field", ["k", "objectId", "register_name", "fach"])
+@pytest.mark.parametrize("last", [1, 2])
+def test_a_field_that_may_be_the_key_decides_no_verdict(field: str, last: int) -> None:
+    result = sunder.check(in_keys(field, last))
+    assert result.verdict == "unknown" and f"whether the field :{field} is the key" in result.message
+
+
+def test_a_field_of_a_porcupine_input_may_be_the_key(tmp_path: Path) -> None:
+    calls = [("put", "x", 1), ("put", "y", 2), ("get", "x", 1)]
+    rows = [
+        {
+            "ClientId": 0,
+            "Input": {"Op": f, "Name": key, "Value": value},
+            "Output": value,
+            "Call": 2 * i,
+            "Return": 2 * i + 1,
+        }
+        for i, (f, key, value) in enumerate(calls)
+    ]
+    (file := tmp_path / "history.json").write_text(json.dumps(rows))
+    assert "whether the field :Name is the key" in sunder.check(file).message
+
+
+@pytest.mark.parametrize(
+    ("field", "values"), [("host", "aabbbbaa"), ("attempt", "11221111"), ("id", "11223344")]
+)
+def test_a_field_that_cannot_be_the_key_changes_no_verdict(field: str, values: str) -> None:
+    def check(last: int) -> str:
+        found = events(write(1), write(2), read(2), read(last))
+        return sunder.check(
+            [{**each, field: value} for each, value in zip(found, values, strict=True)]
+        ).verdict
+
+    assert (check(2), check(1)) == ("valid", "invalid")
+
+
+def in_two_logs(field: str, form: Any) -> list[dict[str, Any]]:
+    """Returns the log of a writer, and then that of a client which has read between its two writes."""
+    found = [*events(write(1), write(2)), *({**each, "process": 1} for each in events(read(1)))]
+    return [{**each, field: form(second)} for each, second in zip(found, (1, 2, 5, 6, 3, 4), strict=True)]
+
+
+@pytest.mark.parametrize(
+    ("field", "form"),
+    [
+        ("Time", int),
+        ("time", str),
+        ("time", lambda second: 1.7e12 + second),
+        ("time", lambda second: second // 2 if second % 2 == 0 else second / 2),
+        ("time", "10:00:0{}.5".format),
+        ("TIME", "2026-01-05 10:00:0{}.123456789 +0000 UTC".format),
+    ],
+)
+def test_the_time_may_have_any_case_and_many_forms(field: str, form: Any) -> None:
+    assert sunder.check(in_two_logs(field, form)).verdict == "valid"
+
+
+@pytest.mark.parametrize(
+    ("field", "form"), [("ts", int), ("wallNs", int), ("zeit", "2026-01-05T10:00:0{}Z".format)]
+)
+def test_a_field_that_may_be_the_time_decides_no_verdict(field: str, form: Any) -> None:
+    result = sunder.check(in_two_logs(field, form))
+    assert result.verdict == "unknown" and f"whether the field :{field} is the time" in result.message
+
+
+def test_logs_of_clients_with_unreadable_times_are_refused() -> None:
+    with pytest.raises(sunder.UsageError, match="cannot read it"):
+        sunder.check(in_two_logs("time", "Jan 5 10:00:0{}".format))
+
+
+def in_own_order(f: str, **flags: Any) -> list[dict[str, Any]]:
+    """Returns two clients that each see their own element first, and both elements in the end."""
+    calls = [(f, 1, 1), (f, 2, 2), read([1]), read([2]), (f, 3, 3), read([1, 2, 3]), read([1, 2, 3])]
+    found = [{**each, "process": at // 2 % 2} for at, each in enumerate(events(*calls))]
+    return [*found[:-4], *({**each, **flags} for each in found[-4:])]
+
+
+def test_a_replicated_set_has_no_single_order_of_its_adds() -> None:
+    assert sunder.check(in_own_order("broadcast")).verdict == "valid"
+    assert sunder.check(in_own_order("add", **{"final?": True})).verdict == "valid"
+
+
+def test_an_option_says_whether_a_set_of_an_unknown_tool_is_replicated() -> None:
+    found = in_own_order("add")
+    assert "`--model g-set`" in sunder.check(found).message
+    assert [sunder.check(found, model=each).verdict for each in ("g-set", "set-full")] == ["valid", "invalid"]
