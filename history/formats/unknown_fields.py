@@ -95,8 +95,11 @@ def list_alternatives(events: Events) -> list[Alternative]:
     times, keys = ([*islice(find(events, columns), FIELDS_MAX)] for find in (_list_times, _list_keys))
     if not (times and keys):
         return [*times, *keys]
-    both = Alternative(lambda read: times[0].apply(keys[0].apply(read)), keys[0].question)
-    return [both, *times, *keys]
+
+    def apply_both(read: Events) -> Events:
+        return times[0].apply(keys[0].apply(read))
+
+    return [Alternative(apply_both, keys[0].question), *times, *keys]
 
 
 def _has_word(name: str, words: re.Pattern[str]) -> bool:
