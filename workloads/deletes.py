@@ -55,6 +55,9 @@ class _Deletes(StoreWorkload, frozen=True, kw_only=True):
                 "with only `converges`, a delete may lose against any value: guarantee `eventual` or `no lost writes`"
             )
         is_final = found.get("linearizability") is True or ("lost_writes" in found and "convergence" in found)
+        found["availability"] = {
+            "operations": ["put", "remove", "delete"]
+        }  # a remove may find nothing to delete
         return found | ({"resurrection": True} if is_final else {})
 
 

@@ -426,11 +426,13 @@ def _unread(history: History, served: Mapping[str, list[Operation]]) -> str:
 
 
 def _unchosen(history: History) -> str:
-    """Names the operations that the client's own `load` has never chosen, although the guarantee depends on them."""
+    """Names the operations that clients have never sent, although the guarantee depends on them."""
     needed = guarantee_of(history, Availability.name, LoadGuarantee).operations
     heal = history.phases.get("heal", NEVER)
     asked = {op.f for op in history.client if op.index < heal} if needed else ()
     missing = ", ".join(f for f in needed if f not in asked)
+    if missing == "delete":
+        return "no delete was sent, because clients found no value to delete: make the run longer, or use fewer keys"
     return (
         missing
         and f"`load` never chose {missing}, so this part of the guarantee was not tested: let it choose them too"

@@ -10,13 +10,14 @@ import pytest
 import sunder
 from sunder.checkers.guarantees import SESSION_KINDS
 from sunder.checkers.obligations import obligations
+from sunder.checkers.running import check_all
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.spec.guarantees import collect
 from sunder.harness.core.spec.validation import find_problems
 from sunder.harness.judging.verdicts import select_needed_checkers
 from sunder.history.generator import draws, sequence
 from sunder.history.history import History
-from sunder.history.op import Header
+from sunder.history.op import Header, Op
 from sunder.workloads import WORKLOADS
 
 OTHERS = ("deletes", "sessions", "set", "cart")
@@ -78,7 +79,8 @@ def test_the_guarantee_of_a_register_holds_for_the_other_workloads(
     client: type[sunder.Client], level: str, workload: str
 ) -> None:
     found = judged(client, workload, register=level)
-    assert found | judged(client, "register", register=level) == found
+    usual = judged(client, "register", register=level)
+    assert found | usual == found | {"availability": True}
     assert NAMED[workload] in found
 
 
@@ -138,3 +140,12 @@ def test_the_methods_of_a_client_decide_what_its_requests_carry() -> None:
 def test_the_keys_of_deletes_retire_unless_their_values_expire() -> None:
     assert can_retire(make_test(Keeping, "deletes").workload)
     assert not can_retire(make_test(Asking, "deletes").workload)
+
+
+def test_a_run_of_deletes_proves_nothing_if_no_remove_has_found_a_value() -> None:
+    events: list[Op] = []
+    for f, key, value in (("put", "x", 1), ("remove", "y", 2), ("get", "x", [1])):
+        asked = Op(0, "invoke", f, key, None if f == "get" else value, meta={"final": f == "get"})
+        events += [asked, asked.complete_as("ok", value)]
+    history = History(Header(guarantees=judged(Keeping, "deletes")), events)
+    assert "no delete was sent" in str(check_all(history, ["availability"])[0].proofs)
