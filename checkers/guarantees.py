@@ -172,6 +172,8 @@ class SetGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     preloaded: bool = False
     """Whether a set may contain elements from before the test. All reads must show these elements. To recognise
     them with certainty, the checker needs at least two reads, one of them before the first add."""
+    everywhere: bool = False
+    """Whether the last final read of each client must show every element, because each client reads its own replica."""
     consistency: Consistency = "eventual"
 
 

@@ -97,6 +97,7 @@ class SetFull(Checker):
             gone, unread[key] = _lost_adds(history, reads, seen, added, counts)
             lost += [add.invoke.value for add in gone]
             found += [lost_element(add, reads, seen.get(add.invoke.value)) for add in gone]
+            found += _find_undelivered(reads, added, gone) if guarantee.everywhere else ()
             if guarantee.consistency != "eventual":
                 order = SetOrder(reads.reads, _sound(added, seen, gone))
                 contradictions = list(order.anomalies(guarantee.consistency))
@@ -129,6 +130,19 @@ class SetFull(Checker):
                 reason += f" ({uncertain:,} more are uncertain, because their add got no answer or no read followed)"
             return msgspec.structs.replace(verdict, reason=f"{reason}: {verdict.reason}")
         return verdict
+
+
+def _find_undelivered(reads: Reads, added: dict[Any, Operation], gone: list[Operation]) -> list[Anomaly]:
+    """Finds the acknowledged elements that the last read shows, but the last final read of another client does not."""
+    found: list[Anomaly] = []
+    reported = {add.invoke.value for add in gone}
+    for read in {each.process: each for each in reads.final}.values():
+        shown = {*(read.value or ())}
+        for value, add in added.items():
+            if add.type == "ok" and add.end < read.index and value not in shown and value not in reported:
+                reported.add(value)
+                found.append(lost_element(add, msgspec.structs.replace(reads, last=read), None))
+    return found
 
 
 def _sound(

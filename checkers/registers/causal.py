@@ -76,6 +76,12 @@ def _as_transactions(history: History, level: str) -> History:
     events = {event.index: event for event in history.events}
     session = history.once(sessions_of)
     last = {session(op): op.index for op in history.client}
+    # A request inside a larger operation, such as the `put` of an `add`, is a transaction of its own.
+    for outer in history.at({op.parent for op in history.client if op.parent is not None}):
+        for event in filter(None, (outer.invoke, outer.complete)):
+            events[event.index] = msgspec.structs.replace(
+                event, process=f"{outer.process} (event {outer.index})"
+            )
     for op, asked, answer in _steps(history):
         # An unanswered write may take effect after the client's next operations, so it gets a separate session.
         late = op.type == "info" and last[session(op)] != op.index

@@ -46,7 +46,7 @@ from sunder.harness.results.running import save_interrupted
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
-from sunder.nemeses.schedule import Schedule, describe_damaged_value
+from sunder.nemeses.schedule import Schedule
 
 UNKNOWN = "unknown"
 """Takes the place of the checker in the reason why a job is unknown."""
@@ -164,7 +164,6 @@ class Job(Task, frozen=True, kw_only=True):
             proved=tuple(proved),
             gaps=gaps,
             unreached=coverage.explain_unreached_data(result.history),
-            damaged_value=describe_damaged_value(result.history),
             lines=lines,
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),

@@ -115,8 +115,6 @@ class Outcome(Record, frozen=True, kw_only=True):
     """The obligations that it has left to other jobs."""
     unreached: str = ""
     """Says why its power losses could not reach the data of the database, if that is so."""
-    damaged_value: str = ""
-    """Describes the damage, if a large value came back damaged in the size test before the load."""
     lines: dict[str, str] = {}
     """An example for each template of its log lines. A valid job also lists the errors of its clients."""
     functions: dict[str, bool] | None = None

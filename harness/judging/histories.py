@@ -234,7 +234,9 @@ def _at_level(found: Reading, level: str) -> Reading:
         )
     parameters = msgspec.to_builtins(msgspec.structs.replace(guarantee, level=level), builtin_types=())
     history = _with_guarantees(found.history, {**guarantees, "transactions": parameters})
-    return msgspec.structs.replace(found, history=history)
+    if (ambiguity := found.ambiguity) and "transactions" in ambiguity.other.history.header.guarantees:
+        ambiguity = msgspec.structs.replace(ambiguity, other=_at_level(ambiguity.other, level))
+    return msgspec.structs.replace(found, history=history, ambiguity=ambiguity)
 
 
 def _at_consistency(found: Reading, level: str) -> Reading:

@@ -286,6 +286,6 @@ DATA_TYPES: dict[str, DataType] = {
         DataType("write-skew", "pairs of rows that must not both exist", "write_skew", _PAIRS),
         DataType("unique-ids", "a generator of unique ids", "unique_ids", _IDS),
         DataType("g-counter", "a grow-only counter with final reads", "counter", _COUNTER, _FINAL, "c"),
-        DataType("g-set", "a replicated set", "set_full", _SET, {"reads": "all", **_OLD}, "set"),
+        DataType("g-set", "a replicated set", "set_full", _SET, {"everywhere": True, **_OLD}, "set"),
     )
 }

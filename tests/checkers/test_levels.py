@@ -141,6 +141,13 @@ def test_a_session_ends_when_its_client_connects_again() -> None:
     assert kinds("0 put x 1; 0 put x 2 fail; 0 get x -; f get x 1", "session") == {"read-your-writes"}
 
 
+def test_the_requests_inside_a_larger_operation_count_for_causality() -> None:
+    add, put, get = (Op(0, "invoke", f, "x", value) for f, value in (("add", 1), ("put", 1), ("get", None)))
+    events = [add, put, put.complete_as("ok", 1), add.complete_as("ok", 1), get, get.complete_as("ok", [1])]
+    history = History(Header(guarantees=guarantees("causal")), events)
+    assert check_all(history, ["causal"])[0].valid is Valid.VALID
+
+
 def test_each_level_forbids_more_than_the_one_below() -> None:
     both_miss = "0 put x 1; 1 put y 2; 0 get y -; 1 get x -; f get x 1; f get y 2"
     assert not kinds(both_miss, "causal")

@@ -70,8 +70,6 @@ def list_warnings(s: Summary) -> Iterator[str]:
         yield f"{count(more, 'other figure is', 'other figures are')} worse too."
     if s.unproved:
         yield f"{count(len(s.unproved), 'failure is', 'failures are')} open and not proved fixed."
-    if s.damaged_value:
-        yield f"Large values may lose data, because {shorten(s.damaged_value)}."
     for each in (each for each in s.catches if each.warning):
         yield _name_system(each, s) + cut(printable(each.warning), 2 * LINE_MAX)
 

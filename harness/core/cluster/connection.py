@@ -11,7 +11,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import CancelledError
 from contextlib import suppress
-from functools import cached_property, partial
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, cast
@@ -329,11 +329,6 @@ class DriverConnection:
         if first:
             first.note(method, answer)
         return answer
-
-    @cached_property
-    def deletes(self) -> bool:
-        # Without a context, a delete would also remove siblings that its client has not read.
-        return hasattr(self._kind, "delete") and takes(self._kind, "delete", "context") == self._contexts
 
     async def ready(self) -> str:
         """Tries to connect. Returns "" if this succeeds, otherwise the reason why it failed.

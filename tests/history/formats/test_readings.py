@@ -264,3 +264,9 @@ def test_an_option_says_whether_a_set_of_an_unknown_tool_is_replicated() -> None
     found = in_own_order("add")
     assert "`--model g-set`" in sunder.check(found).message
     assert [sunder.check(found, model=each).verdict for each in ("g-set", "set-full")] == ["valid", "invalid"]
+
+
+def test_every_element_of_a_replicated_set_must_reach_every_node() -> None:
+    found = in_own_order("broadcast", **{"final?": True})
+    found[-3]["value"] = [1, 3]
+    assert "Lost element: 2" in sunder.check(found).message

@@ -183,11 +183,6 @@ def _advise(s: Summary) -> tuple[Markup, str]:
     reasons = (each for each in s.entries if each.is_reason and each.status == "new" and s.worse)
     if entry := next(iter([*reasons, *s.unproved]), None):
         return handle(entry)
-    if s.damaged_value:
-        return say(
-            "Declare the largest value that the database must keep: `tolerance: {value_bytes_max: BYTES}`. "
-            "A damaged value is then a failure."
-        )
     if any(each.warning for each in s.catches):
         return say(
             "Remove the cause that the headline names, or raise `--budget`. `self_test: 0` turns the self-test off."
