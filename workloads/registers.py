@@ -64,7 +64,9 @@ def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     declared = database.levels.get(name, "eventual" if siblings else "linearizable")
     if isinstance(declared, dict | bool):
         return {"linearizability": read_level("linearizability", declared)}
-    levels, seconds_max = register_levels(declared)
+    levels, seconds_max, siblings_max = register_levels(declared)
+    if siblings_max and not siblings:
+        raise ValueError("it limits the siblings, but `write` takes no context, so the database keeps none")
     if siblings and (single := [level for level in ONE_VALUE if level in levels]):
         raise ValueError(
             f"a {single[0]} register has one value, but `write` takes a context, so the database keeps siblings: "
@@ -85,7 +87,11 @@ def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     if kinds := [kind for kind in SESSION_KINDS if levels & {kind, "session"}]:
         found["sessions"] = {"kinds": kinds}
     if siblings:
-        found |= {"lost_writes": "causal", "siblings": True} | ({"resurrection": True} if converges else {})
+        found |= {
+            "lost_writes": "causal",
+            "siblings": {"siblings_max": siblings_max} if siblings_max else True,
+        }
+        found |= {"resurrection": True} if converges else {}
     elif levels & {"no-lost-writes", "ordered-sequential"}:
         found["lost_writes"] = IN_REAL_TIME
     elif "linearizability" not in found:
@@ -93,25 +99,27 @@ def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     return found
 
 
-def register_levels(guarantee: Any) -> tuple[set[str], float | None]:
-    """Returns the levels in the guarantee of a register, and its limit for the convergence time in seconds.
+def register_levels(guarantee: Any) -> tuple[set[str], float | None, int | None]:
+    """Returns the levels in the guarantee of a register, its limit for the convergence time in seconds, and the most
+    siblings that an answer may have. Raises ValueError if the guarantee is not valid.
 
-    Raises ValueError if the guarantee is not valid.
-
-    >>> levels, seconds = register_levels("No lost writes, converges within 10 s")
-    >>> sorted(levels), seconds
-    (['converges', 'no-lost-writes'], 10.0)
+    >>> levels, seconds, siblings = register_levels("No lost writes, converges within 10 s, at most 5 siblings")
+    >>> sorted(levels), seconds, siblings
+    (['converges', 'no-lost-writes'], 10.0, 5)
     """
     parts = cast("list[Any]", guarantee) if isinstance(guarantee, list | tuple | set) else [guarantee]
-    levels, seconds_max = set[str](), None
+    levels, seconds_max, siblings_max = set[str](), None, None
     for part in re.split(r",(?: *and\b)?|\band\b", ",".join(map(str, parts)).lower()):
+        if most := re.fullmatch(r"\s*at[\s_-]+most\s+([1-9]\d{0,8})\s+siblings?\s*", part):
+            siblings_max = int(most[1])
+            continue
         words, limited, time = part.partition("within")
         level = "-".join(re.findall(r"[^\s_-]+", words)).removesuffix("-consistency")
         level = SYNONYMS.get(level, level)
         if level not in REGISTER_LEVELS:
             raise ValueError(
                 f"{part.strip()!r} is unknown; use one or more of {', '.join(REGISTER_LEVELS)}, "
-                'as in "no lost writes, converges within 10 s"'
+                'as in "no lost writes, converges within 10 s" or "eventual, at most 5 siblings"'
             )
         if limited:
             seconds_max = duration_seconds(re.sub(r"\s", "", re.sub(r"seconds?", "s", time)))
@@ -120,7 +128,7 @@ def register_levels(guarantee: Any) -> tuple[set[str], float | None]:
                     f'{part.strip()!r} is no possible limit; write one as in "converges within 10 s"'
                 )
         levels.add(level)
-    return levels, seconds_max
+    return levels or {"eventual"}, seconds_max, siblings_max
 
 
 async def try_new_key(perform: Perform, guarantees: Mapping[str, Any], *, compares: bool) -> None:

@@ -149,3 +149,10 @@ def test_a_run_of_deletes_proves_nothing_if_no_remove_has_found_a_value() -> Non
         events += [asked, asked.complete_as("ok", value)]
     history = History(Header(guarantees=judged(Keeping, "deletes")), events)
     assert "no delete was sent" in str(check_all(history, ["availability"])[0].proofs)
+
+
+@pytest.mark.parametrize("level", ["eventual, at most 5 siblings", "At most 5 siblings"])
+def test_a_database_can_limit_its_siblings(level: str) -> None:
+    found = judged(Keeping, "cart", register=level)
+    assert found["siblings"] == {"siblings_max": 5} and "convergence" in found
+    assert "keeps none" in " ".join(find_problems(make_test(Plain, "register", register=level)))
