@@ -7,7 +7,8 @@ The guarantee has these options:
 - `after` says when the replicas must agree. With `full-read`, this is after every key was read from all its primary
   replicas. With `handoff` or `anti-entropy`, it is before the final reads, because these reads could repair replicas.
   With `delivery`, agreement is measured but not judged. With `replication`, all nodes that answer reads must return the
-  same data at the end. Databases that do not show what their nodes store support only `replication`.
+  same data at the end. If the client can read single replicas, these must hold the same data too. Databases without an
+  inspector support only `replication`.
 - `delivery: false` turns off the check of hints.
 - `comes_to_rest` requires that anti-entropy stops sending keys after the last write.
 - `digests_seconds` requires that the digests of all nodes agree at least once during a recovery that lasts at least
@@ -144,12 +145,12 @@ def _evidence(measured: Measured | None, times: Sequence[Measured]) -> dict[str,
 
 
 def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: bool = True) -> list[Anomaly]:
-    """Returns an anomaly for each heal or round after which replicas still differed at the time limit."""
+    """Returns an anomaly for the worst heal or round after which replicas still differed at the time limit."""
     if needs_times and all(each.agreement.cut_short for each in times):
         undecided.append(
             "the replicas were not compared after the heal, so their convergence time is unknown"
         )
-    found: list[Anomaly] = []
+    slow: list[tuple[Agreement, str, Sequence[Operation]]] = []
     for each in times:
         time, snapshot = each.agreement, each.last_difference
         limit = time.limit_seconds
@@ -168,8 +169,18 @@ def _too_slow(times: Sequence[Measured], undecided: list[str], *, needs_times: b
             last = time.came_last or last
         since = f"last {time.after}" if time.is_quiet else "heal"
         message = f"Slow convergence: the replicas must agree within {limit:g} s of the {since}, but {agreed}; {last}"
-        found.append(anomaly("slow", None, message, [(op, "the last difference") for op in snapshot.proof]))
-    return found
+        slow.append((time, message, snapshot.proof))
+    if not slow:
+        return []
+    _, message, proof = max(slow, key=lambda each: _rank_slowness(each[0]))
+    if len(slow) > 1:
+        message += f"; the limit was broken {len(slow)} times, and this was the worst"
+    return [anomaly("slow", None, message, [(op, "the last difference") for op in proof])]
+
+
+def _rank_slowness(time: Agreement) -> tuple[bool, float]:
+    """Replicas that never agreed are the worst. A heal that was cut short counts with its lower bound."""
+    return time.seconds is None and not time.cut_short, time.seconds or time.differed_seconds
 
 
 def _describe_agreement(time: Agreement, *, names_round: bool) -> str:
@@ -217,6 +228,14 @@ def _compare_answers(
         counts.keys, no_data = max(last.keys, len(found)) if len(last.nodes) > 1 else 0, last.empty
     refused = {o.node: o.error for o in history.harness_operations if o.f == "answer" and o.type == "fail"}
     undecided = [*unproved]
+    if history.select_observations("replica", "read"):  # reads of a quorum can hide a replica that differs
+        stored = KeyCounts()
+        diverged, known = (
+            _diverged_keys(history, "full-read", stored, undecided),
+            {each.key for each in found},
+        )
+        found += [each for each in diverged if each.key not in known]
+        counts.keys_diverged = max(counts.keys_diverged, stored.keys_diverged)
     found = found or _too_slow(times, undecided, needs_times=False)
     if not counts.keys and len(history.header.serving) != 1:
         undecided.append("fewer than two nodes answered reads at the end, so no replicas were compared")
@@ -300,7 +319,7 @@ def _values(answer: Operation) -> list[str]:
 
 
 def _diverged_keys(
-    history: History, mechanism: str, counts: ConvergenceCounts, undecided: list[str]
+    history: History, mechanism: str, counts: KeyCounts, undecided: list[str]
 ) -> list[Anomaly]:
     """Finds keys whose primary replicas differ although they must agree.
 
@@ -314,7 +333,7 @@ def _diverged_keys(
         node: frozenset(snapshot.meta.get("deleted") or ()) for node, snapshot in after.replicas.items()
     }
     pending = after.keys_with_hints
-    if not primaries:
+    if not history.select_observations("homes"):
         undecided.append("the primary replicas of the keys are unknown")
     elif not after.replicas:
         undecided.append(f"no node was observed {when}")

@@ -1,13 +1,13 @@
 """Reads the convergence times: how long the replicas needed after each heal until all of them agreed.
 
-A convergence time begins when the last active fault has ended. It ends when every replica has each write that was
-acknowledged before then, or a later version of it (harness/core/rounds/heal_timer.py). If the next fault begins first,
-the measurement is "cut short".
+A convergence time begins when the last fault that hinders replication has ended. A wrong clock and a fault on clients
+hinder none. The time ends when every replica has each write that was acknowledged before then, or a later version of it
+(harness/core/rounds/heal_timer.py). If the next such fault begins first, the measurement is "cut short".
 
-Most databases do not show which writes a replica has. The harness can then only compare the replicas after each round,
-while no client writes. This module calls such a comparison "quiet". If clients kept writing after the heal, its time
-begins at their last write (harness/core/rounds/stopwatch.py). The quiet comparison is also used if the last heal of a
-round could not be measured.
+That needs a change log, replica reads or digests (`Source`). The harness also compares the replicas, or else the answers
+of all nodes, after each round, while no client writes. This module calls such a comparison "quiet". If clients kept
+writing after the heal, its time begins at their last write (harness/core/rounds/stopwatch.py). `measure_rounds` decides
+which quiet times count beside those of the heals.
 
 Each time has two bounds: replicas still differed at the lower one, and agreed at the upper one. The harness records
 them as an observation `convergence`.
@@ -40,7 +40,7 @@ MOMENT_NS = 5_000_000_000
 
 OBSERVATION = "convergence"
 
-Unit = Literal["keys", "token ranges"]
+Unit = Literal["keys", "token ranges", "nodes"]
 After = Literal["heal", "write"]
 
 Source = Literal["change log", "replica reads", "digests", "answers"]
@@ -98,6 +98,11 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     def __post_init__(self) -> None:
         if self.source == _UNSTATED:
             force_setattr(self, "source", _derive_source(self.unit, is_quiet=self.is_quiet))
+
+    @property
+    def is_polled(self) -> bool:
+        """Whether the harness has polled the replicas through a user's client (harness/core/replicas/)."""
+        return self.source == "replica reads" or self.unit == "nodes"
 
 
 class Bounds(msgspec.Struct, frozen=True, kw_only=True):
@@ -244,7 +249,7 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
     If the final comparison of all keys found a difference, the last round has two quiet times. The second one is used.
     """
     heals: list[Measured] = []
-    quiet: dict[int, Measured] = {}
+    quiet: dict[int, tuple[RoundTime, Measured]] = {}
     settles = [op for op in history.nemesis if op.f == SETTLE]
     times = read_observations(history, OBSERVATION, RoundTime)
     for snapshot, time in times:
@@ -277,21 +282,34 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
         difference = (
             ReplicaComparison(time.began_ns + time.lower_ns, 1, time.what, (snapshot,)) if time.what else None
         )
-        if time.is_quiet:
-            quiet[time.round] = Measured(agreement, difference)
+        if time.is_quiet and not time.is_polled:
+            quiet[time.round] = time, Measured(agreement, difference)
         else:
             heals.append(Measured(agreement, difference))
     if not any(each.agreement.rounds for each in heals):
-        return [*heals, *quiet.values()]
+        return [*heals, *(each for _, each in quiet.values())]
     last = _find_last_heals(time for _, time in times)
-    return [*heals, *(each for n, each in quiet.items() if n in last and not last[n].is_measured)]
+    polled = {t.round: t for _, t in times if t.is_polled and t.is_measured and not t.is_cut_short}
+
+    def adds_something(time: RoundTime) -> bool:
+        if own := polled.get(time.round):  # answers count if they still differed when the replicas agreed
+            agreed_ns = own.began_ns + (own.upper_ns or 0)
+            return own.upper_ns is not None and bool(time.what) and time.began_ns + time.lower_ns > agreed_ns
+        return bool(polled) or (time.round in last and not last[time.round].is_measured)
+
+    return [*heals, *(each for time, each in quiet.values() if adds_something(time))]
 
 
 def list_doubts(history: History, limit_seconds: float | None) -> list[str]:
     """Describes the heals after which the replicas were not measured well enough to tell whether they converged in time."""
-    if limit_seconds is None:
-        return []
     times = [time for _, time in read_observations(history, OBSERVATION, RoundTime)]
+    if limit_seconds is None:
+        return [
+            f"the replicas did not agree without sunder's reads: after {time.lower_ns / 1e9:.1f} s, {time.what}; "
+            "if their repair needs longer, raise --recovery-time, or name a limit as in `converges within 60 s`"
+            for time in times
+            if time.is_polled and time.is_measured and time.upper_ns is None and not time.is_cut_short
+        ][:1]
     doubts = [
         f"the replicas could not be followed for {limit_seconds:g} s after the heal at {time.began_ns / 1e9:.1f} s"
         f"{f' ({time.what})' if time.what else ''}, so their convergence time is unknown; see the logs of the nodes"
@@ -332,7 +350,9 @@ def _describe_last(time: RoundTime) -> str:
     if last is None:
         return ""
     if time.upper_ns is None:
-        return f"{last.node} was still behind on {last.key}"
+        return f"{last.node} was still behind{f' on {last.key}' if last.key else ''}"
+    if not last.key:
+        return f"{last.node} caught up last"
     return f"{last.node} got {last.key} last" + (f", by {last.cause}" if last.cause else "")
 
 

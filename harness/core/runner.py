@@ -62,6 +62,10 @@ async def run_rounds(session: Session) -> None:
         # The nodes repair their data, and serve clients again. Every kind of operation must succeed.
         session.recorder.begin("recovery")
         await participants.wind_down()
+        if timer.comes_before_reads:  # every read from here on may repair a replica
+            await timer.await_replicas(load.stopped_ns)
+            for part in session.parts():
+                await session.inspector.before_final_reads(part.list_final_keys())
         late_keys = await recover(session, examiner.start_stopwatch())
         await timer.finish()
         await observation.stop()

@@ -19,13 +19,17 @@ from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.watch import AlarmWatch
 from sunder.harness.core.nemesis.nemesis import Nemesis
+from sunder.harness.core.replicas import open_inspector
+from sunder.harness.core.replicas.inspector import ClientInspector
+from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.spec import guarantees
+from sunder.harness.core.spec.client import takes
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.live_judging import is_long
-from sunder.harness.core.spec.parts import Diagnostics, Replication
+from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import Seeds, list_seeds, plan_faults
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import RunningWorld, Support
@@ -63,6 +67,8 @@ class Session:
     metrics: samples.Writer | None
     progress: Callable[[Progress], None] | None
     keys: Keys
+    ledger: Ledger
+    """The latest writes of each key. It stays empty unless the run must tell which of them a node lacks."""
     alarms: AlarmWatch
     judge: LiveJudge | None = None
     """The judge of a run that is judged while it lasts."""
@@ -335,9 +341,16 @@ def open_session(
     recorder = Recorder(journal, world.now_ns)
     recorder.serving = cluster.served
     keys = Keys(test, is_judged_live=has_windows)
-    journal.listener = keys.note
+    ledger = Ledger(keeps_siblings=takes(cluster.client, "write", "context"))
+    inspector = open_inspector(cluster, recorder, header, ledger)
+    awaits_writes = bool(header.guarantees.get("lost_writes")) and not (header.has_quorums or has_windows)
+
+    def note_all(events: Sequence[Op]) -> None:
+        keys.note(events)
+        ledger.note(events)
+
+    journal.listener = note_all if awaits_writes or isinstance(inspector, ClientInspector) else keys.note
     world.report_to(recorder)
-    inspector = Diagnostics.of(cluster.database).inspector(cluster, recorder)
     return Session(
         test=test,
         cluster=cluster,
@@ -352,6 +365,7 @@ def open_session(
         metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
         progress=progress,
         keys=keys,
+        ledger=ledger,
         alarms=AlarmWatch(cluster, test.possible_families, recorder),
         judge=judge,
     )

@@ -16,7 +16,9 @@ from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.interpreter import OwnClient, Worker
+from sunder.harness.core.replicas.control import try_replica_reads
 from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Timing
 from sunder.harness.core.spec.world import Tell
@@ -103,11 +105,23 @@ async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
         else:
             working.append(name)
             _ok(tell, f"{name}: {', '.join(workload.methods)}", began)
+    if working and world.nodes[1:] and has_method(cluster.client, "read_replica"):
+        wrong |= not await _try_replicas(cluster, tell, node)
     if not cluster.test.families:
         tell(True, "no node was killed, because your faults end no process")
     elif others := tuple(each for each in world.nodes if each != node):
         wrong |= not await _try_restart(cluster, tell, others)
     return [] if wrong else working
+
+
+async def _try_replicas(cluster: RunningCluster, tell: Tell, writer: str) -> bool:
+    began = time.monotonic()
+    try:
+        _ok(tell, f"read_replica: {await try_replica_reads(cluster, writer)}", began)
+    except (UsageError, ValueError) as problem:
+        tell(False, f"read_replica: {problem}")
+        return False
+    return True
 
 
 async def _try_restart(cluster: RunningCluster, tell: Tell, nodes: tuple[str, ...]) -> bool:

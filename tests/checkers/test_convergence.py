@@ -248,6 +248,21 @@ def test_a_time_says_how_it_was_observed(recorded: dict[str, Any], source: str) 
     assert (time.source, time.rounds[0].source, time.rounds[0].last) == (source, source, Last("n2", "x"))
 
 
+def test_the_headline_names_the_worst_heal() -> None:
+    heals = [
+        timed(upper - 1, upper, is_quiet=False, began_ns=at * SECOND) for at, upper in enumerate((7, 9, 8))
+    ]
+    assert "agreed only after 9.0 s (the heal at 1.0 s)" in check(AGREED, *heals, seconds_max=5).reason
+
+
+@pytest.mark.parametrize(("lower", "source"), [(0, "replica reads"), (3, "answers")])
+def test_answers_count_beside_replica_reads_only_if_they_differ_later(lower: int, source: str) -> None:
+    time = read_agreement(
+        tell(RECOVERY, timed(1, 2, is_quiet=False, source="replica reads"), timed(lower, 4))
+    )
+    assert time is not None and time.source == source
+
+
 def test_a_saved_result_without_a_source_derives_it() -> None:
     saved = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": []}
     saved |= {"is_quiet": False, "rounds": [{"round": 1, "at_seconds": 0, "lower": 0, "upper": 1}]}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import Any, cast
+from typing import Annotated, Any, cast
 
 import msgspec
 
@@ -24,9 +24,10 @@ RETURNS: dict[str, tuple[Any, str]] = {
     "stream": (list[tuple[int, Value | None]], "a list of [position, value] and sunder.Position"),
     "leader": (bool | str | None, "True if this node leads, or the name or address of the leader"),
     "digest": (
-        Value | tuple[int, Value | None] | None,
-        "a digest as text or a whole number, or [position, digest]",
+        Value | tuple[int, Value | None] | dict[Any, Value] | None,
+        "a digest as text or a whole number, [position, digest], or a dict with a digest for each part",
     ),
+    "replicas": (Annotated[list[Value], msgspec.Meta(min_length=1)], "a list of names or addresses of nodes"),
     "poll": (list[tuple[str, int, Value]], "a list of [partition, offset, record]"),
 }
 """The type that each method must return, and a description for error messages. The workload says it for `read`."""
@@ -34,7 +35,7 @@ RETURNS: dict[str, tuple[Any, str]] = {
 USUAL = (Any, "numbers, text, lists or dicts")
 """The type that methods must return if RETURNS does not list them, and a description of the type."""
 
-READS = frozenset({"read", "balances", "poll", "watch", "stream", "digest"})
+READS = frozenset({"read", "read_replica", "balances", "poll", "watch", "stream", "digest", "replicas"})
 """Methods that only read. All other methods can return False to say that the database changed nothing."""
 
 CHANGES = frozenset({"write", "delete", "add", "enqueue", "transfer", "release", "insert"})
@@ -61,7 +62,8 @@ def check_answer(
 
     Raises WrongAnswer if the method returned something of another type.
     """
-    if isinstance(answer, Siblings) and method in ("read", "write", "delete"):
+    is_read = method in ("read", "read_replica")
+    if isinstance(answer, Siblings) and (is_read or method in ("write", "delete")):
         try:
             values = msgspec.convert(plain(answer.values), _VALUES)
             return msgspec.structs.replace(answer, values=values)
@@ -78,9 +80,9 @@ def check_answer(
     except RecursionError:
         answer = DEEP
     content = workload.content
-    if method == "read" and (answer is None or answer.__class__ is int):
+    if is_read and (answer is None or answer.__class__ is int):
         return content.empty if answer is None else answer  # the most frequent case needs no slow check
-    wanted, description = content[:2] if method == "read" else RETURNS.get(method, USUAL)
+    wanted, description = content[:2] if is_read else RETURNS.get(method, USUAL)
     try:
         data = _without_progress(answer) if method == "stream" else answer
         msgspec.convert(data, wanted)

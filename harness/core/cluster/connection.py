@@ -112,16 +112,38 @@ class DriverConnection:
             self._check_code("leader", problem)
             raise
 
-    async def digest(self) -> Digest:
-        """Returns the answer of the client's method `digest`. Raises UsageError if its code is wrong."""
+    async def digest(self) -> Digest | dict[str, str]:
+        """Returns the answer of the client's method `digest`, which may be a digest for each part of the node's data.
+
+        Raises UsageError if its code is wrong.
+        """
         try:
             answer = await self._ask("digest")
         except (Definite, Indefinite) as problem:
             self._check_code("digest", problem)
             return Digest(error=str(problem))
         checked: Any = check_answer("digest", (), answer)
+        if isinstance(checked, dict):
+            return {str(part): str(digest) for part, digest in cast("dict[Any, Any]", checked).items()}
         position, digest = (None, checked) if isinstance(checked, Value | None) else checked
         return Digest("" if digest is None else str(digest), position)
+
+    async def read_replica(self, key: str) -> Siblings:
+        """Returns what the node itself stores for a key. Raises UsageError if the client's code is wrong."""
+        found = await self._inspect("read_replica", key)
+        return found if isinstance(found, Siblings) else Siblings(() if found is None else (found,))
+
+    async def list_replicas(self, key: str) -> list[str]:
+        """Returns the answer of the client's method `replicas`. Raises UsageError if its code is wrong."""
+        return [*map(str, await self._inspect("replicas", key))]
+
+    async def _inspect(self, method: str, key: str) -> Any:
+        try:
+            return await self._call(method, key)
+        except Indefinite as problem:
+            if method not in self._understood:  # later, the cause may be an odd answer of the database
+                self._check_code(method, problem)
+            raise
 
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.
@@ -281,7 +303,7 @@ class DriverConnection:
                 raise
             if has_text_for_number(method, returned, self._workload):
                 raise Indefinite(f"{GARBLED}{problem.shown}", error_class="garbled") from None
-            if method != "read" or self._workload.content.type is int:
+            if method not in ("read", "read_replica") or self._workload.content.type is int:
                 raise Indefinite(
                     f"{str(problem).partition(': change')[0]}; {UNREADABLE}", error_class="unreadable"
                 ) from None

@@ -1,11 +1,15 @@
 """Tracks what the faults of a run have done so far: which are active, which nodes they have hit, and when they ended."""
 
+import msgspec
+
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.disk import MendDisk, SlowFsync
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Partition, Pause
+from sunder.nemeses.harm import TO_CLIENTS, Harm, read_harm
 from sunder.nemeses.membership import SettleRing
 from sunder.nemeses.process import Restart
 from sunder.nemeses.target import find_victim, list_victims, nodes_in
@@ -15,6 +19,21 @@ NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
 
 All other heals take effect as soon as they are injected.
 """
+
+SPARES_REPLICATION = Harm.CLOCK | TO_CLIENTS
+"""The harms under which nodes can still exchange and store data at full speed."""
+
+
+def find_harm(fault: Action) -> Harm:
+    """Returns what a step can do to its nodes. A user's fault declares that in its class."""
+    if isinstance(fault, Custom):
+        return read_harm(CUSTOM_FAULTS[fault.family].harm if fault.family in CUSTOM_FAULTS else ())
+    return fault.find_harm(msgspec.structs.asdict(fault))
+
+
+def hinders_replication(harm: Harm) -> bool:
+    """Whether a fault with this harm may keep replicas from converging. A fault that declares no harm may."""
+    return not harm or harm not in SPARES_REPLICATION
 
 
 class Effects:
@@ -37,6 +56,8 @@ class Effects:
         """The nodes that are *away*, each with its fault: dead, paused, stuck on their disks, or on the minority side of a partition."""
         self.ended_ns = self.completed_ns = 0
         """When a fault last ended, and when the latest fault or heal completed."""
+        self.unhindered_ns = 0
+        """When a fault that hinders replication last ended."""
         self.all_dead_ns = 0
         """When a fault has last left no node running."""
         self.failover_ns = 0
@@ -44,13 +65,26 @@ class Effects:
         self._nodes = nodes
         self._broken: dict[Heal, set[str]] = {}
         """Maps each heal that is still needed to the nodes that need it. The keys are heals with an empty list of nodes."""
+        self._sparing: dict[Heal, Harm] = {}
+        """The heals of the faults that hinder no replication, each with the harm of its fault."""
         self._is_failing_over = False
         """Whether the latest step was a fault, and not a heal."""
 
     @property
-    def is_whole(self) -> bool:
-        """Whether no fault needs a heal."""
-        return not self._broken
+    def is_unhindered(self) -> bool:
+        """Whether no fault that hinders replication needs a heal."""
+        return self._broken.keys() <= self._sparing.keys()
+
+    @property
+    def cuts_off_clients(self) -> bool:
+        """Whether a fault keeps clients, and so sunder too, from reaching some nodes."""
+        return any(Harm.CLIENT_CUT in harm and heal in self._broken for heal, harm in self._sparing.items())
+
+    def concerns_replication(self, step: Action) -> bool:
+        """Whether a step is a fault that hinders replication, or may be the heal of such a fault."""
+        if isinstance(step, Heal):
+            return for_nodes(step, ()) not in self._sparing
+        return hinders_replication(find_harm(step))
 
     def list_active_families(self) -> set[str]:
         """Returns the families of the faults that have not been healed."""
@@ -93,12 +127,14 @@ class Effects:
         if not faults.is_instant(fault):  # even an injection that fails may break something
             heal = faults.undo(fault)
             self._broken.setdefault(for_nodes(heal, ()), set()).update(nodes_in(heal))
+            if not self.concerns_replication(fault):
+                self._sparing[for_nodes(heal, ())] = find_harm(fault)
 
     def note_evidence(self, fault: Action, evidence: Evidence) -> None:
         if isinstance(fault, Heal):
             self._note_heal(fault, evidence)
         elif faults.is_instant(fault) and fault.family != MAINTENANCE:
-            self.ended_ns = max(self.ended_ns, evidence.verified_ns)
+            self.note_end(fault, evidence.verified_ns)
         if isinstance(fault, Disruption):
             self._note_absence(fault, evidence)
             if evidence.verified and not faults.is_instant(fault):
@@ -111,6 +147,12 @@ class Effects:
             }
         elif evidence.verified:
             self.standing.pop(fault.family, None)
+
+    def note_end(self, step: Action, ended_ns: int) -> None:
+        """Notes that a step has ended a fault at this time."""
+        self.ended_ns = max(self.ended_ns, ended_ns)
+        if self.concerns_replication(step):
+            self.unhindered_ns = max(self.unhindered_ns, ended_ns)
 
     def end_round(self) -> None:
         self.victims.clear()
@@ -144,8 +186,7 @@ class Effects:
         broken = self.find_broken(heal)
         if broken is None or (nodes_in(heal) and broken.isdisjoint(nodes_in(heal))):
             return
-        ended_ns = evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns
-        self.ended_ns = max(self.ended_ns, ended_ns)
+        self.note_end(heal, evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns)
         if evidence.verified:
             broken -= {*nodes_in(heal)}
             if not broken:

@@ -87,7 +87,8 @@ class Audits(Participant):
         if (ended := self._keys.retire(now_ns)) is None:
             return False
         retired = _Retired(*ended, now_ns)
-        is_read = self._keys.generations <= BACKLOG_MAX and not await self._read(retired.keys)
+        may_read = self._keys.generations <= BACKLOG_MAX and not self.session.inspector.forbids_reads
+        is_read = may_read and not await self._read(retired.keys)
         (self._recent if is_read else self._waiting).append(retired)
         self._last_retired = max(self._last_retired, retired.generation)
         self.session.recorder.observe(AUDITED, retired.generation)
@@ -96,6 +97,7 @@ class Audits(Participant):
     async def _read_again(self) -> bool:
         now_ns, session = self._world.now_ns(), self.session
         is_calm = not session.nemesis.effects.standing and now_ns - self._keys.disturbed_ns >= CALM_NS
+        is_calm &= not session.inspector.forbids_reads
         while self._recent and (not is_calm or now_ns - self._recent[0].time_ns > RECENT_NS):
             self._waiting.append(self._recent.popleft())
         if not self._waiting or not (is_calm or now_ns - self._waiting[0].time_ns > PATIENCE_NS):

@@ -3,17 +3,18 @@
 checkers/health/digests.py judges the answers.
 """
 
-import asyncio
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, aclosing
 from typing import Any, cast
 
 import msgspec
 
 from sunder.checkers.health.digests import OBSERVATION, Digest, find_arrivals
+from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.participants.loops import LoopWatch
+from sunder.harness.core.replicas.digests import ask_for_digests
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.history.generator import SECOND
@@ -51,14 +52,10 @@ class Digests(Participant):
 
     async def set_up(self) -> None:
         """Records the digests before the clients start. A digest that is still the same at the end proves nothing."""
-        world, cluster = self.session.world, self.session.cluster
-
-        async def ask(node: str) -> Digest:
-            async with aclosing(cluster.connection_to(lambda _: cluster.node(node))) as connection:
-                return await connection.digest()
-
+        world = self.session.world
         for attempts_left in reversed(range(FIRST_DIGEST_ATTEMPTS)):
-            answers = await asyncio.gather(*map(ask, world.nodes))
+            async with AsyncExitStack() as stack:
+                answers = await ask_for_digests(await self._connect(stack, world.nodes))
             if not attempts_left or not all(each.error for each in answers):
                 for node, said in zip(world.nodes, answers, strict=True):
                     self._record(node, said, stage="before")
@@ -107,16 +104,11 @@ class Digests(Participant):
         began_ns = changed_ns = world.now_ns()
         loops = LoopWatch(session)
         async with AsyncExitStack() as stack:
-            connections = [
-                await stack.enter_async_context(
-                    aclosing(cluster.connection_to(lambda _, node=node: cluster.node(node)))
-                )
-                for node in answers
-            ]
+            connections = await self._connect(stack, answers)
             while answers:
                 self._has_stood_still = world.now_ns() > changed_ns + limit_ns
                 is_last = self._has_stood_still or world.now_ns() > began_ns + 3 * limit_ns
-                latest = await asyncio.gather(*(each.digest() for each in connections))
+                latest = await ask_for_digests(connections)
                 for (node, own), said in zip(answers.items(), latest, strict=True):
                     is_new = not own or (own[-1].digest, own[-1].position) != (said.digest, said.position)
                     self._has_stood_still &= not is_new
@@ -134,6 +126,11 @@ class Digests(Participant):
                 still_ns = world.now_ns() - changed_ns if backs_off else 0
                 await world.sleep(max(DIGEST_PAUSE_NS, min(still_ns // 4, (limit_ns - still_ns) // 2)))
         return answers
+
+    async def _connect(self, stack: AsyncExitStack, nodes: Iterable[str]) -> list[DriverConnection]:
+        cluster = self.session.cluster
+        connections = (cluster.connection_to(lambda _, node=node: cluster.node(node)) for node in nodes)
+        return [await stack.enter_async_context(aclosing(each)) for each in connections]
 
     def _record(self, node: str, said: Digest, **meta: object) -> None:
         self.session.recorder.observe(OBSERVATION, msgspec.to_builtins(said), None, node, **meta)

@@ -17,17 +17,22 @@ import msgspec
 
 from sunder.checkers.health.agreement import Last, Round, describe_keys
 from sunder.checkers.registers.overwrites import UNORDERED
-from sunder.harness.core.interpreter import OwnClient, perform_all
+from sunder.harness.core.interpreter import OwnClient, Worker, perform_all
 from sunder.harness.core.rounds.reads import ask_for, count_readers
 from sunder.harness.core.rounds.stopwatch import PAUSE_NS_MIN, Stopwatch
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.client import takes
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.op import PROBE, READER, Op
+from sunder.history.recorder import Recorder
 from sunder.workloads.keys import answer_of
 
 PATIENCE_NS = 8_000_000_000
 """How long to wait for agreement after all nodes are back, even if the database does not guarantee it."""
+
+SHORT_PATIENCE_NS = 1_000_000_000
+"""Replaces it after an earlier round has waited for agreement in vain."""
 
 CONFIRMATIONS = 2
 """If agreement is guaranteed, the number of passes in a row in which the nodes must agree on a key."""
@@ -47,6 +52,9 @@ class Comparison:
         self._guarantees = Checks.of(session.database).guarantees_by_checker(session.workload)
         self._judged = {*filter(self._guarantees.get, self._guarantees), *session.test.checker_names}
         self.must_agree = "convergence" in self._judged
+        self.judges_losses = (
+            "lost_writes" in self._judged and self._guarantees.get("lost_writes") != UNORDERED
+        )
         self.patience_ns = PATIENCE_NS
         self.difference = ""
         """What still differed when `run` ended."""
@@ -61,6 +69,15 @@ class Comparison:
 
     async def run(self) -> None:
         """Compares until the replicas agree or the time is over. Records the convergence time if there is a stopwatch."""
+
+    def is_settled(self, key: str) -> bool:
+        """Whether an acknowledged write is certainly lost if a read of this key lacks it after `run`."""
+        return False
+
+    @property
+    def settled_quorum(self) -> Mapping[str, int]:
+        """The quorum that such a read needs."""
+        return {}
 
     def _is_late(self, *, is_judged: bool) -> bool:
         if self._recovered_ns is None:
@@ -86,12 +103,32 @@ class InspectedComparison(Comparison):
         self.must_agree = Replication.of(session.database).converges or bool(
             session.test.convergence_max_seconds
         )
+        self._pending: Any = None
+        """The task that looks for writes outside the replicas, such as hints. The comparison does not wait for it."""
+        self._unsettled: Collection[str] | None = None
+
+    def is_settled(self, key: str) -> bool:
+        return self._unsettled is not None and key not in self._unsettled
+
+    @property
+    def settled_quorum(self) -> Mapping[str, int]:
+        return self._session.inspector.settled_quorum
 
     async def run(self) -> None:
+        try:
+            await self._compare()
+        finally:
+            if self._pending is not None:
+                self._pending.cancel()
+
+    async def _compare(self) -> None:
         world, watch, upper_ns = self._world, self._watch, None
         differing: set[str] | None = None
+        settles = self.judges_losses and not (self._is_loaded or self._is_last)
         while True:
             looked_ns, is_over = world.now_ns(), await self._is_over()
+            if settles and (self._pending is None or self._pending.done()):
+                self._pending = world.spawn(self._session.inspector.find_pending_keys(), name="pending-keys")
             if (found := await self._session.inspector.find_differences()) is not None:
                 differing = differing & {*found} if differing and self._is_loaded else {*found}
                 more = f" (and {len(differing) - 1} more)" if len(differing) > 1 else ""
@@ -101,12 +138,13 @@ class InspectedComparison(Comparison):
                 watch.note_pass(len(differing), self.difference)
                 if not differing:
                     upper_ns = watch.measure_agreement(world.now_ns())
+                    self._unsettled = self._pending.result() if settles and self._pending.done() else None
                     break
                 watch.note_difference(looked_ns)
             if is_over:
                 break
             await world.sleep(watch.pause_ns)
-        watch.record(upper_ns, "token ranges", world.nodes)
+        watch.record(upper_ns, "digests", "token ranges", world.nodes)
 
     async def _is_over(self) -> bool:
         if self._recovered_ns is None:
@@ -145,6 +183,19 @@ class _Key:
         return [node for node, text in texts.items() if text != usual]
 
 
+class _IdRecorder(Recorder):
+    """Keeps no events, but notes the ids that each key has returned. The answer of a set or a cart does not show them."""
+
+    def __init__(self, now_ns: Callable[[], int], ids: dict[str, Sequence[Any]]) -> None:
+        super().__init__(None, now_ns)
+        self._ids = ids
+
+    def complete(self, op: Op) -> Op:
+        if op.f == "get" and op.type == "ok":
+            self._ids[op.key] = op.value
+        return super().complete(op)
+
+
 class KeyComparison(Comparison):
     """Compares the nodes' answers for some keys. Each key comes with the session of its workload.
 
@@ -159,13 +210,11 @@ class KeyComparison(Comparison):
         expected: Collection[str] = (),
     ) -> None:
         super().__init__(session, stopwatch)
-        self.judges_losses = (
-            "lost_writes" in self._judged and self._guarantees.get("lost_writes") != UNORDERED
-        )
         self._is_judged = self.must_agree
         self._expected = expected
         self._keys = [_Key(part, key, 1) for part, key in keys]
-        self._lacks_write: Callable[[Any, Sequence[Any]], bool] = lambda key, values: False
+        self._lacks_write: Callable[[Any, Sequence[Any]], bool] | None = None
+        self._ids: dict[str, Sequence[Any]] = {}
         self._clients: dict[tuple[str, str], list[OwnClient]] = {}
         """The readers of each workload and node."""
         self._serving: list[str] = []
@@ -175,9 +224,31 @@ class KeyComparison(Comparison):
         self._differed_ns = 0
         self._has_agreed = False
 
-    def await_writes(self, lacks_write: Callable[[Any, Sequence[Any]], bool]) -> None:
-        """Also waits while the nodes agree on values that lack an acknowledged write. It may still arrive."""
-        self._lacks_write, self._is_judged = lacks_write, True
+    def await_writes(self, lacks_write: Callable[[Any, Sequence[Any]], bool], *, is_last: bool) -> None:
+        """Also waits while the nodes agree on values that lack an acknowledged write. It may still arrive.
+
+        The comparison that `is_last` waits as long for nodes that differ, because the final reads must judge every key.
+        """
+        self._lacks_write = lacks_write
+        self._is_judged |= is_last
+
+    def is_settled(self, key: str) -> bool:
+        # A node that has served clients, but does not answer now, may be the only one that has a write.
+        members = self._session.recorder.serving - self._session.cluster.unusable - {""}
+        has_all = members <= {*self._serving} and not self._errors.keys() & self._serving
+        agrees = any(each.name == key and each.agreed >= each.needed for each in self._keys)
+        return self._lacks_write is not None and has_all and agrees
+
+    @property
+    def settled_quorum(self) -> Mapping[str, int]:
+        """That of the comparison's own reads."""
+        client, n = self._session.cluster.client, self._session.test.workload_options.n
+        return {name: n for name in ("r", "pr") if takes(client, "read", name)}
+
+    @property
+    def lacking_keys(self) -> list[str]:
+        """The keys on which the nodes agree, although an acknowledged write is missing."""
+        return [key.name for key in self._keys if key.lacks_write]
 
     @property
     def differing_keys(self) -> list[str]:
@@ -200,20 +271,20 @@ class KeyComparison(Comparison):
                 )
                 self._has_agreed = all(key.agreed >= key.needed for key in self._keys)
                 complete = len(self._serving) == len(world.nodes) or (attempts > 1 and not self.silent)
-                settled = self._has_agreed and not any(key.lacks_write for key in self._keys)
+                settled = self._has_agreed and not self.lacking_keys
                 self.difference = describe_keys(self._summarize()) if self.differing_keys else ""
                 if watch:
                     watch.note_pass(len(self.differing_keys), self.difference, self._find_last())
                 if complete and (settled or not self._serving):
                     break
-                if self._is_late(is_judged=self._is_judged or bool(self.silent)):
+                if self._is_late(is_judged=self._is_judged or bool(self.silent or self.lacking_keys)):
                     break
                 confirms = not self._has_agreed and all(key.agreed for key in self._keys)
                 await world.sleep(watch.pause_ns if watch and not confirms else PAUSE_NS_MIN)
         if watch:
             written = self._session.keys.written_ns
             times = (watch.measure_agreement(key.since_ns, written.get(key.name, 0)) for key in self._keys)
-            watch.record(max(times) if self._has_agreed else None, "keys", tuple(self._serving))
+            watch.record(max(times) if self._has_agreed else None, "answers", "keys", tuple(self._serving))
 
     def close(self) -> None:
         for client in chain(*self._clients.values()):
@@ -240,9 +311,8 @@ class KeyComparison(Comparison):
             equal = all(answer == first for answer in answers.values())
             changed = key.agreed > 0 and first not in key.answers.values()
             key.differs, key.answers = changed or not equal, answers
-            key.lacks_write = (
-                equal and key.part.workload.final_f == "get" and self._lacks_write(key.name, first)
-            )
+            if self._lacks_write is not None and key.name in self._ids:
+                key.lacks_write = equal and self._lacks_write(key.name, self._ids[key.name])
             if self._stopwatch and key.differs:
                 seen_ns = (
                     key.looked_ns if equal else began_ns
@@ -270,10 +340,7 @@ class KeyComparison(Comparison):
         for name, group in groupby(keys, lambda key: key.part.workload.name):
             own, clients = [*group], self._clients.setdefault((name, node), [])
             part, count = own[0].part, count_readers(self._session, len(own))
-            clients += [
-                part.open_client(f"{READER}-{node}/{number}", [node], is_recorded=False)
-                for number in range(len(clients), count)
-            ]
+            clients += [self._open_reader(part, node, number) for number in range(len(clients), count)]
             asks = [ask_for(part, key.name, final=True) for key in own]
             results += await perform_all(self._world, clients[:count], asks, goes_on=goes_on)
         found = {at: done for at, done in enumerate(results) if done and done.type == "ok"}
@@ -285,6 +352,10 @@ class KeyComparison(Comparison):
         elif keys:
             self._errors.pop(node, None)
         return found
+
+    def _open_reader(self, part: Session, node: str, number: int) -> OwnClient:
+        worker = Worker(part.invoker, _IdRecorder(self._world.now_ns, self._ids), part.errors)
+        return OwnClient(worker, [node], lambda: f"{READER}-{node}/{number}")
 
     def _find_last(self) -> Last | None:
         """Returns a key that still differs, with a node that differs from most others."""

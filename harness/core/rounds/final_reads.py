@@ -63,7 +63,7 @@ async def _read(
         seconds = min(seconds, REFUSAL_S)
     patience, began_ns = session.cluster.patience, session.world.now_ns()
     limit_ns = patience.find_limit_ns(seconds * SECOND, *nodes)
-    unread = await read_keys(session, clients, keys, {"final": True}, limit_ns / SECOND)
+    unread = await read_keys(session, clients, keys, lambda _: {"final": True}, limit_ns / SECOND)
     if len(unread) < len(keys) and len(nodes) == 1:
         patience.note_service(*nodes)
     elif keys and len(unread) == len(keys) and not is_brief:

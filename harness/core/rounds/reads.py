@@ -1,6 +1,6 @@
 """sunder's own reads of the workload's keys."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from typing import Any
 
@@ -40,7 +40,7 @@ async def read_keys(
     session: Session,
     clients: Sequence[OwnClient],
     keys: Sequence[Any],
-    meta: dict[str, Any],
+    find_meta: Callable[[Any], Mapping[str, Any]],
     patience_seconds: float,
     goes_on: Callable[[], bool] = lambda: True,
 ) -> list[Any]:
@@ -54,7 +54,7 @@ async def read_keys(
         results = await perform_all(
             session.world,
             [stack.enter_context(closing(client)) for client in clients],
-            [ask_for(session, key, **meta) for key in keys],
+            [ask_for(session, key, **find_meta(key)) for key in keys],
             patience_seconds=patience_seconds,
             accepts=note_progress,
             goes_on=goes_on,
@@ -69,11 +69,12 @@ async def audit(
     *,
     patience_seconds: float = 0,
     goes_on: Callable[[], bool] = lambda: True,
+    meta: Mapping[Any, Mapping[str, Any]] = {},
 ) -> list[Any]:
     """Reads each key as a client would, through one of the nodes. Checkers judge the answers. Returns the keys that could
     not be read.
 
-    By default, uses all nodes, and begins at the one that has answered last.
+    By default, uses all nodes, and begins at the one that has answered last. `meta` has that of the reads of some keys.
     """
     nodes, answered = nodes or session.world.nodes, session.recorder.answered
     first = nodes.index(answered) if answered in nodes else 0
@@ -83,4 +84,4 @@ async def audit(
         session.open_client(lambda: f"{AUDITOR}{next(session.auditors)}", begin_at(nodes, first + reader))
         for reader in range(count_readers(session, len(keys)))
     ]
-    return await read_keys(session, clients, keys, {}, patience_seconds, goes_on)
+    return await read_keys(session, clients, keys, lambda key: meta.get(key, {}), patience_seconds, goes_on)

@@ -73,7 +73,7 @@ async def _compare_keys(
     comparison = KeyComparison(session, stopwatch, keys)
     if comparison.judges_losses:
         with suppress(Undecidable):  # the checker reports this
-            comparison.await_writes(lacks_writes(await _read_recent_history(session)))
+            comparison.await_writes(lacks_writes(await _read_recent_history(session)), is_last=True)
     return comparison
 
 

@@ -8,6 +8,7 @@ any other operation.
 from msgspec.structs import replace
 
 from sunder.harness.core.keys import can_retire
+from sunder.harness.core.nemesis.effects import find_harm
 from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication
@@ -30,9 +31,7 @@ def add_sentinels(session: Session, operations: Generator) -> Generator:
     header = session.header
     if session.has_windows or (header.simulated and header.has_quorums):
         return operations  # audits read the retired keys of a long run, and the simulator shows the replicas themselves
-    has_crashes = any(
-        Harm.DOWN in session.nemesis.find_harm(step.fault) for step in session.nemesis.plan.steps
-    )
+    has_crashes = any(Harm.DOWN in find_harm(step.fault) for step in session.nemesis.plan.steps)
     return _Sentinels(session, operations) if has_crashes else operations
 
 
@@ -109,7 +108,7 @@ class _Sentinels:
         """Whether a fault leaves at least half of the nodes dead or away, so that the others may not have all the data."""
         nemesis = self._session.nemesis
         gone = {*nodes_in(fault), *nemesis.effects.list_away()}
-        return Harm.DOWN in nemesis.find_harm(fault) and 2 * len(gone) >= len(self._session.world.nodes)
+        return Harm.DOWN in find_harm(fault) and 2 * len(gone) >= len(self._session.world.nodes)
 
     def _read_first(self, ask: Ask) -> Ask | None:
         """Returns a read to send in place of this operation, or None.

@@ -2,13 +2,28 @@
 
 sunder reads from the victims of the faults at once, because a node that has just come back is the most likely to give a
 stale answer. Meanwhile, it waits for service, and compares all members. Then it reads the keys of this round and some
-older ones.
+older ones. If the database's reads may repair replicas, the heal timer observes these before any of those reads.
+
+A read is marked as `settled` if an acknowledged write that it lacks is certainly lost: the replicas have agreed on its key,
+and no write of it can still be on its way. So a run that stops early has judged its earlier rounds.
 """
 
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import Any
+
+from sunder.checkers.registers.lost_writes import lacks_writes
+from sunder.checkers.verdict import Undecidable
 from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.keys import can_retire
+from sunder.harness.core.keys import OLDER_KEYS, can_retire
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.rounds.comparison import PATIENCE_NS, Comparison, InspectedComparison, KeyComparison
+from sunder.harness.core.rounds.comparison import (
+    PATIENCE_NS,
+    SHORT_PATIENCE_NS,
+    Comparison,
+    InspectedComparison,
+    KeyComparison,
+)
 from sunder.harness.core.rounds.heal_timer import HealTimer
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
@@ -18,6 +33,7 @@ from sunder.harness.core.spec.guarantees import compares_replicas
 from sunder.harness.core.spec.parts import Replication, Tolerance
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import SECOND
+from sunder.history.journal import read_journal
 from sunder.nemeses.fault import Evidence
 
 MECHANISM = "healed what was broken, waited for all nodes, and compared them"
@@ -26,13 +42,13 @@ READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 """The most keys that are read after a round, and that are compared on all nodes."""
 
 QUICK_KEYS_MAX = 4
-"""Replaces both limits in a run that is not thorough (`Pace.is_thorough`)."""
+"""Replaces both limits in a run that is not thorough (`Pace.is_thorough`).
+
+If lost writes are judged, such a run still reads the keys that the round has written.
+"""
 
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
-
-SHORT_PATIENCE_NS = SECOND
-"""How long to wait for agreement that the database does not guarantee, after an earlier round has waited for it in vain."""
 
 
 class Examiner:
@@ -42,6 +58,8 @@ class Examiner:
         self._session, self._load, self._timer = session, load, timer
         self._patience_ns = PATIENCE_NS
         self._stopwatch: Stopwatch | None = None
+        self._judges_losses = Comparison(session, None).judges_losses and not session.is_soak
+        """Whether the reads after a round judge its writes. In a soak, the participant `Audits` does that."""
 
     async def settle(self, participants: Participant) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
@@ -61,6 +79,13 @@ class Examiner:
         began_ns = world.now_ns()
         problem = await start_exited_nodes(session, may_replace=self._load.round.has_more)
         stopwatch = self.start_stopwatch()  # times the convergence
+        difference = ""
+        if self._timer.comes_before_reads:
+            problem = problem or await self._await_nodes(stopwatch)
+            if not problem:
+                difference = await self._timer.await_replicas(
+                    self._load.stopped_ns, is_loaded=session.is_soak
+                )
         # Each workload has its own part of the session. No keys are read after the last round, because reads could
         # repair damage that the final checks must see.
         parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
@@ -76,7 +101,8 @@ class Examiner:
         ]
         tasks.append(world.spawn(comparison.run(), name="comparison"))
         try:
-            problem = problem or await self._await_nodes(stopwatch)
+            if not self._timer.comes_before_reads:
+                problem = problem or await self._await_nodes(stopwatch)
             comparison.nodes_are_back()
             if self._load.round.has_more and not problem:
                 problem = await participants.after_round(
@@ -88,10 +114,10 @@ class Examiner:
             for task in tasks:
                 task.cancel()
         session.cluster.patience.give_up(began_ns, *comparison.silent)
-        problem = problem or await self._judge(comparison)
+        problem = problem or await self._judge(comparison, difference)
         read = 0
         for part, own in () if problem else keys:
-            read += len(own) - len(await audit(part, own))
+            read += len(own) - len(await self._read_keys(part, own, comparison))
         found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
         found |= {"problem": problem} if problem else {}
         evidence = Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
@@ -117,7 +143,44 @@ class Examiner:
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
         count = count if part.test.pace.is_thorough else QUICK_KEYS_MAX
-        return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
+        chosen = part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
+        if not (self._judges_losses and self._load.round.has_more):
+            return chosen
+        idle = part.keys.choose_for_round(part.workload, READ_KEYS_MAX + OLDER_KEYS, is_loaded=False)
+        written = [key for key in idle if key in part.keys.written_ns][:READ_KEYS_MAX]
+        return [*dict.fromkeys([*chosen, *written])]
+
+    async def _read_keys(self, part: Session, keys: Sequence[str], comparison: Comparison) -> list[str]:
+        """Reads the keys of a round, so that checkers can judge them. Returns those that could not be read."""
+        timer, ledger = self._timer, part.ledger
+        may_settle = self._judges_losses and (timer.has_seen_agreement or not timer.comes_before_reads)
+        settled = [key for key in keys if may_settle and comparison.is_settled(key)]
+        meta = {"settled": True, **comparison.settled_quorum}
+        unread = await audit(part, keys, meta=dict.fromkeys(settled, meta))
+        # As in the final reads, a write is lost only if no node shows it. The nodes may have agreed by chance.
+        read = (key for key in settled if key not in unread and key in ledger.answers)
+        lacks_write = self._suspect_lost_writes()
+        lacking = [key for key in read if lacks_write(key, ledger.answers[key])]
+        for node in part.world.nodes if lacking else ():
+            await audit(part, lacking, [node], meta=dict.fromkeys(lacking, meta))
+        ledger.note_wait(lacking, part.world.now_ns())
+        return unread
+
+    def _suspect_lost_writes(self) -> Callable[[Any, Sequence[Any]], bool]:
+        """Returns a function that says whether the ids of an answer lack an acknowledged write of their key.
+
+        It reads the history only if the ledger has a suspicion, because that is too expensive for every round.
+        """
+        session = self._session
+
+        @cache
+        def read_history() -> Callable[[Any, Sequence[Any]], bool]:
+            try:
+                return lacks_writes(read_journal(session.journal.bytes()))
+            except Undecidable:  # the checker reports this
+                return lambda key, ids: False
+
+        return lambda key, ids: session.ledger.may_lack_write(key, ids) and read_history()(key, ids)
 
     def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:
         session, cluster = self._session, self._session.cluster
@@ -128,6 +191,8 @@ class Examiner:
             formed, members = cluster.formation.first, {*session.world.nodes} - cluster.unusable
             is_symmetric = formed is not None and {formed.writer, *formed.saw} >= {*session.world.nodes}
             comparison = KeyComparison(session, stopwatch, keys, members if is_symmetric else ())
+            if self._judges_losses and self._load.round.has_more:
+                comparison.await_writes(self._suspect_lost_writes(), is_last=False)
         elif session.inspector.sees_differences:
             is_loaded = self._session.is_soak
             comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
@@ -158,14 +223,16 @@ class Examiner:
             return f"{', '.join(late)} did not serve clients for {limit_ns / SECOND:g} s ({next(iter(late.values()))})"
         return f"the cluster did not form for {limit_ns / SECOND:g} s{session.cluster.formation.problem}"
 
-    async def _judge(self, comparison: Comparison) -> str:
-        """Returns why the run cannot go on after this comparison, or ""."""
+    async def _judge(self, comparison: Comparison, difference: str) -> str:
+        """Returns why the run cannot go on after this comparison, or "". The heal timer may have seen a `difference`."""
         if isinstance(comparison, KeyComparison):
             self._session.keys.wanted += comparison.differing_keys if comparison.must_agree else []
             for node, error in comparison.silent.items():
                 return f"{node} did not answer reads for {self._session.test.recovery_time_seconds:g} s ({error})"
         has_waited = comparison.must_agree or not self._session.is_soak
-        difference = await self._timer.end_round(gave_up=has_waited and bool(comparison.difference))
+        difference = (
+            await self._timer.end_round(gave_up=has_waited and bool(comparison.difference)) or difference
+        )
         difference = difference or (comparison.difference if comparison.must_agree else "")
         if difference and "convergence" not in self._session.header.waived:
             return f"{difference} when the time for the recovery was over"

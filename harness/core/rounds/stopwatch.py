@@ -6,7 +6,7 @@ from typing import Self
 
 import msgspec
 
-from sunder.checkers.health.agreement import CURVE_MAX, OBSERVATION, Last, RoundTime, Unit
+from sunder.checkers.health.agreement import CURVE_MAX, OBSERVATION, Last, RoundTime, Source, Unit
 from sunder.harness.core.session import Session
 from sunder.history.generator import MS
 
@@ -29,6 +29,7 @@ class Stopwatch:
         self._session, self.round, self._stopped_ns = session, number, stopped_ns
         self._has_tail = stopped_ns - nemesis.effects.completed_ns > MOMENT_NS or not nemesis.effects.ended_ns
         self.began_ns = max(nemesis.effects.ended_ns, stopped_ns * self._has_tail)
+        self._is_after_heal = not self._has_tail and nemesis.effects.unhindered_ns == nemesis.effects.ended_ns
         self._lower_ns = 0
         self._what = ""
         self._last: Last | None = None
@@ -66,16 +67,17 @@ class Stopwatch:
         is_late = written_ns > max(self._stopped_ns, self.began_ns)
         return max(0, agreed_ns - (written_ns if is_late else self.began_ns))
 
-    def record(self, upper_ns: int | None, unit: Unit, nodes: tuple[str, ...]) -> None:
+    def record(self, upper_ns: int | None, source: Source, unit: Unit, nodes: tuple[str, ...]) -> None:
         """Records the time, if these nodes were compared at all. `upper_ns` is None if they were never seen to agree."""
         if not self._curve or len(nodes) < 2 or (self._is_resumed and not self._what):
             return
         time = RoundTime(
             round=self.round,
             began_ns=self.began_ns,
-            after="write" if self._has_tail else "heal",
+            after="heal" if self._is_after_heal else "write",
             lower_ns=self._lower_ns,
             upper_ns=upper_ns if upper_ns is None else max(upper_ns, self._lower_ns),
+            source=source,
             unit=unit,
             nodes=nodes,
             what=self._what,

@@ -61,7 +61,10 @@ class Client:
         generate()                 returns a new id
         set_up()                   creates tables and the like, before the run
         leader()                   returns whether this node leads, or the name or address of the leader
-        digest()                   returns a digest of this node's own copy of the data, or [position, digest]
+        digest()                   returns a digest of this node's own copy of the data, or [position, digest];
+                                   if nodes store different parts, a dict with a digest for each part of this node
+        read_replica(key)          like `read`, but returns what this node itself stores, and repairs nothing
+        replicas(key)              returns the names or addresses of the nodes that should store the key, if not all do
 
     If the database keeps concurrent values, `read` returns `sunder.Siblings`, and `write` and `delete` take one more
     argument with the name `context`. If the methods have the keywords `r`, `pr`, `w`, `pw` or `ttl_seconds`, they also get

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
+from sunder.checkers.health.agreement import Source, Unit
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.recorder import Recorder
@@ -33,6 +34,7 @@ class Lag:
 
     node: str
     key: str
+    """Empty if the key is unknown."""
     lacked_ns: int
     """The latest time at which it certainly still lacked such a write."""
     arrived_ns: int | None = None
@@ -44,6 +46,9 @@ class Lag:
 class Backlog:
     """The acknowledged writes that replicas lacked after one heal."""
 
+    source: Source = "change log"
+    unit: Unit = "keys"
+
     def __init__(self) -> None:
         self.lags: list[Lag] = []
         self.nodes: tuple[str, ...] = ()
@@ -52,6 +57,8 @@ class Backlog:
         """The nodes whose first answer is still missing."""
         self.known_ns: int | None = None
         """The time since which the lags are known: the heal, or later. None until all nodes have answered."""
+        self.written_ns: int | None = None
+        """When clients last wrote, if their writes cannot be told from those before the heal. The time then counts from there."""
 
     @property
     def is_empty(self) -> bool:
@@ -60,6 +67,9 @@ class Backlog:
     async def update(self) -> None:
         """Asks the nodes, and updates the fields. It must repair no replica, and record nothing."""
 
+    def close(self) -> None:
+        """Called after the last update."""
+
 
 class Inspector:
     """Asks the nodes for what clients cannot see, such as the data of each replica. A run calls the methods in this order.
@@ -67,6 +77,9 @@ class Inspector:
     Record the answers with `self.recorder.observe(name, value, key, node)`, so that checkers can judge them. Methods that
     are `async` here must stay so. This class itself sees nothing.
     """
+
+    settled_quorum: Mapping[str, int] = {}
+    """The quorum with which a read shows all that equal replicas hold, if the usual one may not: `r`, `pr` or both."""
 
     def __init__(self, cluster: Cluster, recorder: Recorder) -> None:
         self.cluster = cluster
@@ -96,6 +109,18 @@ class Inspector:
         This measures how long quiet replicas need to agree after each round. It is called often, so it should record nothing.
         """
         return None
+
+    async def find_pending_keys(self) -> Collection[str] | None:
+        """Returns the keys with writes that wait outside the replicas, such as hints. None if that is unknown.
+
+        If the replicas of any other key are equal, a write that they lack is lost. It should record nothing.
+        """
+        return None
+
+    @property
+    def forbids_reads(self) -> bool:
+        """Whether sunder's own reads should wait, because they could repair replicas that it is timing."""
+        return False
 
     @property
     def follows_writes(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
@@ -22,6 +23,9 @@ from sunder.store.changes import Query
 
 AIM = "aim"
 """The client name for probes that choose the targets of faults, or measure convergence. Their requests are not in the history."""
+
+HINTS = "hints"
+"""The same for the probes that look for hints beside a comparison. With a name of their own, they leave its timing unchanged."""
 
 POLL_EVERY_NS = 250_000_000
 
@@ -45,6 +49,9 @@ class DynamoInspector(Inspector):
         self._probes = self._open_probes(PROBE)
         self._aiming, self._comparing = self._open_probes(AIM), self._open_probes(AIM)
         self._following, self._rings = self._open_probes(AIM), Rings()
+        self._hinting = self._open_probes(HINTS)
+        # Otherwise, only fallback nodes may answer, which hold nothing once their hints are delivered.
+        self.settled_quorum = {} if self._options.pr else {"pr": 1}
         self._ranges: dict[str, list[str]] = {}
         """The primary replicas of each token range, when the digests were last compared."""
         self._polls = capture.Capture(POLLS_BYTES_MAX)
@@ -120,6 +127,14 @@ class DynamoInspector(Inspector):
         except (Refused, Silence):
             return None
         return _select_differing(ranges, digests)
+
+    async def find_pending_keys(self) -> set[str] | None:
+        async def ask(probe: Probe) -> list[list[Any]] | None:
+            with suppress(Refused, Silence):
+                return await probe.hints()
+
+        answers = await asyncio.gather(*map(ask, self._hinting.values()))
+        return None if None in answers else {key for hints in answers for _, key, _ in hints or ()}
 
     def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
         return DynamoBacklog(self._following, self._rings, self._world.now_ns, healed_ns, find_acknowledged)

@@ -47,6 +47,8 @@ ARGUMENTS: dict[str, tuple[str, ...]] = {
     "set_up": (),
     "leader": (),
     "digest": (),
+    "read_replica": ("key",),
+    "replicas": ("key",),
 }
 """The operations that sunder knows, each with the fields of its requests."""
 
@@ -97,6 +99,7 @@ class Answer(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     disconnected: bool = False
     siblings: list[Any] | None = None
     context: Any = None
+    truncated: bool = False
     position: int | None = None
     compacted: int | None = None
 
@@ -211,7 +214,7 @@ def interpret(method: str, answer: Answer) -> Any:
                 f"the client answered `{method}` without a value: answer true or false, and {PAGE}"
             )
         case Answer(siblings=list() as values):
-            return Siblings(values, answer.context)
+            return Siblings(values, answer.context, truncated=answer.truncated)
         case Answer(position=int(position)) if method == "stream" and isinstance(answer.value or [], list):
             return [*(answer.value or ()), Position(position)]
         case Answer(position=int(position)) if method in ("write", "delete") and answer.value is not False:

@@ -141,9 +141,16 @@ def test_a_digest_may_be_constant_if_no_node_gave_one_before_the_run() -> None:
     assert "it may be a constant" in compare(except_n2((9, "abc")), first=OSError()).reason
 
 
+@pytest.mark.parametrize(("last", "keys"), [("c", []), ("x", ["n3"])])
+def test_nodes_are_compared_on_the_parts_that_they_store(last: str, keys: list[str]) -> None:
+    parts = {"n1": {"a": "a", "c": "c"}, "n2": {"a": "a", "b": "b", "c": "c"}, "n3": {"b": "b", "c": last}}
+    found = compare(lambda node, now: parts[node])
+    assert ([each.key for each in found.anomalies], found.valid) == (keys, "invalid" if keys else "valid")
+
+
 def test_a_digest_of_a_wrong_type_is_a_mistake_in_the_client() -> None:
     with pytest.raises(sunder.UsageError, match=r"should return a digest as text or a whole number"):
-        compare(except_n2({"hash": 1}))
+        compare(except_n2({"hash": [1]}))
 
 
 def test_a_single_node_is_not_compared() -> None:

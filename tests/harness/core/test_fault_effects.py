@@ -77,6 +77,19 @@ def test_a_heal_of_some_nodes_leaves_the_others_away(kind: type[f.Kill], heal: t
         assert (bool(effects.standing), bool(effects.ended_ns)) == (bool(left), len(left) < 2)
 
 
+@pytest.mark.parametrize("sparing", [f.Skew({"n1": 5}), f.PauseClients((0,)), f.CutOffClients(N1)])
+def test_faults_on_clocks_and_clients_hinder_no_replication(sparing: f.Disruption) -> None:
+    assert not after(sparing, f.Pause(N1)).is_unhindered
+    during = after(sparing, f.Pause(N1), f.Resume(N1))
+    assert (during.is_unhindered, during.cuts_off_clients) == (True, isinstance(sparing, f.CutOffClients))
+    later = after(sparing, f.Pause(N1), f.Resume(N1), f.undo(sparing))
+    assert (later.unhindered_ns, later.ended_ns, later.cuts_off_clients) == (30, 40, False)
+
+
+def test_a_fault_that_declares_no_harm_may_hinder_replication() -> None:
+    assert not after(f.Custom(N1, "quota")).is_unhindered
+
+
 def test_a_partition_replaces_the_last_one_and_takes_away_only_a_minority() -> None:
     assert after(cut("n1"), f.Pause(NODES[3:]), cut("n2")).list_away() == ["n4", "n2"]
     halves = f.Partition("", (("n1", "n2"), ("n2", "n1")))

@@ -124,7 +124,36 @@ def test_a_heal_that_the_next_fault_cuts_short_has_only_a_lower_bound(
     [cut], [_] = time.cut_short, time.rounds
     assert (cut.lower, cut.upper) == (pytest.approx(1, abs=0.05), None)
     assert result.verdict is verdict
-    assert ("had not agreed when the next fault began" in result.message) == (verdict is Valid.INVALID)
+    worst = "agreed only after 2.0 s (the heal at 3.5 s)", "the limit was broken 2 times"
+    assert [each in result.message for each in worst] == [verdict is Valid.INVALID] * 2
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "{at: 1s, fault: skew, offsets: {n4: 50ms}, for: 2.5s}",
+        "{at: 1.8s, fault: skew, offsets: {n4: 50ms}, for: 0.2s}",
+    ],
+    ids=["across-the-heal", "during-the-repair"],
+)
+def test_a_wrong_clock_neither_delays_nor_ends_a_measurement(delay_hints: Any, fault: str) -> None:
+    delay_hints(1)
+    time = measure(run(f"{KILL}- {fault}", time="4s"))
+    assert ([each.upper for each in time.rounds], time.cut_short) == ([pytest.approx(1, abs=0.1)], ())
+
+
+@pytest.mark.parametrize(("hint", "settled"), [([], True), ([["n1", "k0", [1]]], False)])
+def test_a_read_after_a_round_is_settled_unless_its_key_has_a_hint(
+    monkeypatch: pytest.MonkeyPatch, hint: list[Any], settled: bool
+) -> None:
+    async def hints(self: Probe) -> list[Any]:
+        return hint
+
+    monkeypatch.setattr(Probe, "hints", hints)
+    faults = EARLY_HEAL + "- {at: 1s, fault: settle}\n- {at: 1.2s, fault: pause, nodes: n2, for: 0.001s}"
+    result = run(faults, {}, keys=2, time="1.5s", recovery_time="1s")
+    marked = {op.key for op in result.history.select("get") if op.invoke.meta.get("settled")}
+    assert marked == ({"k0", "k1"} if settled else {"k1"})
 
 
 def test_no_replica_is_late_for_a_write_that_was_never_acknowledged(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -193,9 +222,9 @@ def test_quiet_replicas_are_judged_if_the_last_heal_of_a_round_is_unverified(
     delay_hints: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     delay_hints(3)
-    is_whole: Any = Effects.is_whole
+    is_unhindered: Any = Effects.is_unhindered
     monkeypatch.setattr(
-        Effects, "is_whole", property(lambda self: is_whole.fget(self) and self.ended_ns < SECOND)
+        Effects, "is_unhindered", property(lambda self: is_unhindered.fget(self) and self.ended_ns < SECOND)
     )
     assert "Slow convergence" in run(EARLY_HEAL + KILL, convergence_max="1s").message
 

@@ -209,6 +209,20 @@ def test_siblings_streams_and_positions(tmp_path: Path) -> None:
     play(scene, tmp_path, declare(operations=["read", write, "watch", "stream"]))
 
 
+def test_a_program_reads_single_replicas(tmp_path: Path) -> None:
+    write = {"name": "write", "arguments": ["key", "value", "context"]}
+
+    async def scene(connection: DriverConnection, processes: ClientProcesses) -> None:
+        stored = json.dumps({"type": "ok", "siblings": [1, "2"], "truncated": True})
+        assert await connection.read_replica(stored) == sunder.Siblings((1, 2), truncated=True)
+        assert await connection.list_replicas(json.dumps({"type": "ok", "value": ["n1", "n3"]})) == [
+            "n1",
+            "n3",
+        ]
+
+    play(scene, tmp_path, declare(operations=["read", write, "read_replica", "replicas"]))
+
+
 def test_a_program_declares_properties_maintenance_and_an_api() -> None:
     put = {"name": "put", "use": "api", "arguments": ["key", "ttl"], "values": {"ttl": [1, 60]}}
     compact = {"name": "compact", "use": "maintenance", "on": "leader"}

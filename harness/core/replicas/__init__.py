@@ -1,0 +1,49 @@
+"""Observes the replicas of a user's database through its client, so that no read of sunder's own can hide a difference.
+
+sunder uses the best means that the database has:
+
+| the database has              | the inspector             | a convergence time has           |
+|-------------------------------|---------------------------|----------------------------------|
+| an inspector of its own       | that one                  | what that inspector can tell     |
+| the method `read_replica`     | `reads.ReplicaInspector`  | bounds, the node and the key     |
+| the method `digest`           | `digests.DigestInspector` | bounds, and the node             |
+| none of these                 | one that sees nothing     | only the time until answers agree |
+
+core/rounds/heal_timer.py asks the inspector after each heal. `ledger.py` tells which writes a replica lacks.
+"""
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.replicas.digests import DigestInspector
+from sunder.harness.core.replicas.inspector import Promise
+from sunder.harness.core.replicas.ledger import Ledger
+from sunder.harness.core.replicas.reader import find_readable_workload
+from sunder.harness.core.replicas.reads import ReplicaInspector
+from sunder.harness.core.spec.client import has_method
+from sunder.harness.core.spec.guarantees import compares_digests
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.parts import Diagnostics, Replication
+from sunder.history.op import Header
+from sunder.history.recorder import Recorder
+
+
+def open_inspector(cluster: RunningCluster, recorder: Recorder, header: Header, ledger: Ledger) -> Inspector:
+    """Returns the inspector of a run. Raises UsageError if the client does not say which nodes store a key, but must."""
+    test, database = cluster.test, cluster.database
+    own = Diagnostics.of(database).inspector
+    if own is not Inspector or len(cluster.world.nodes) < 2:
+        return own(cluster, recorder)
+    promise = Promise.of(cluster, header)
+    if workload := find_readable_workload(cluster):
+        copies = Replication.of(database).replicas
+        if copies and copies < len(cluster.world.nodes) and not has_method(cluster.client, "replicas"):
+            raise UsageError(
+                f"only {copies} nodes store each key, so `read_replica` cannot tell which node lacks one: "
+                "add the method `replicas(key)` to the client"
+            )
+        return ReplicaInspector(cluster, recorder, promise, ledger, workload)
+    # Digests are expensive. A search saves them if they would only measure a database that reads cannot repair.
+    is_needed = promise.reads_may_repair or promise.limit_seconds or not test.pace.saves_cpu
+    if compares_digests(database) and "digests" not in header.waived and is_needed:
+        return DigestInspector(cluster, recorder, promise, ledger)
+    return Inspector(cluster, recorder)

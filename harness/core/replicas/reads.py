@@ -1,0 +1,198 @@
+"""Times the convergence with replica reads, and records what each node stores at the end.
+
+Theory of operation. After a heal, the first pass reads every key that was written since the replicas last agreed, on all
+of its replicas. A replica that lacks a write from before the heal has a lag. One open lag is enough to prove that the
+replicas still differ, so later passes take the keys in turn, and stop at the first batch that has one. That keeps the load
+on the nodes low.
+
+A write that all replicas lack may wait in a hint. It is followed too, but counts as a lag only if it arrives. Otherwise it
+is lost, and the checker `lost_writes` judges that.
+"""
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from typing import Any
+
+from sunder.checkers.registers.overwrites import IN_REAL_TIME, UNORDERED
+from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.replicas.inspector import ClientInspector, Promise
+from sunder.harness.core.replicas.ledger import Ledger
+from sunder.harness.core.replicas.reader import Copy, ReplicaReader
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Acknowledged, Backlog, Lag
+from sunder.history.generator import SECOND
+from sunder.history.recorder import Recorder
+
+BATCH_KEYS = 8
+
+SAMPLE_KEYS = 8
+"""So many older keys are read too, because a node that has restarted may have lost them. If it has, all are read."""
+
+Copies = dict[str, dict[str, Copy]]
+"""What the replicas hold, by key and node."""
+
+
+class ReplicaInspector(ClientInspector):
+    def __init__(
+        self, cluster: RunningCluster, recorder: Recorder, promise: Promise, ledger: Ledger, workload: str
+    ) -> None:
+        super().__init__(cluster, recorder, promise, ledger)
+        self.workload = workload
+        self._replicas: dict[str, tuple[str, ...]] = {}
+        """The replicas of the keys that get final reads."""
+        self._quiet: Copies = {}
+
+    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
+        self.backlog = _ReplicaBacklog(self, healed_ns, of_all_keys=find_acknowledged().keys is None)
+        return self.backlog
+
+    async def before_final_reads(self, keys: Sequence[str]) -> None:
+        """Records what the replicas hold. For a key that an earlier call has read, the earlier state stays."""
+        new: dict[str, tuple[str, ...]] = {}
+        with closing(ReplicaReader(self.cluster, self.workload)) as reader:
+            for key in (key for key in keys if key in self.ledger and key not in self._replicas):
+                if (nodes := await reader.find_replicas(key)) is None:
+                    break
+                new[key] = nodes
+            self._replicas |= new
+            self._quiet |= await reader.read(new)
+        if new:
+            self._record(self._quiet, "quiet")
+
+    async def after_final_reads(self) -> None:
+        """Records what the replicas hold, once the repairs that the reads have begun are over."""
+        world = self.cluster.world
+        patience_ns = self.cluster.test.recovery_ns if self.promise.must_agree else SECOND
+        end_ns, copies, unequal = world.now_ns() + patience_ns, Copies(), self._replicas
+        with closing(ReplicaReader(self.cluster, self.workload)) as reader:
+            while unequal:
+                is_last = world.now_ns() >= end_ns
+                copies |= await reader.read(unequal)
+                unequal = {key: nodes for key, nodes in unequal.items() if _differ(copies[key])}
+                if is_last or not unequal:
+                    self._record(copies, "read")
+                    return
+                await world.sleep(OBSERVE_EVERY_NS)
+
+    def _record(self, copies: Copies, stage: str) -> None:
+        # If all replicas are known, checkers believe them instead of the final reads. But a write that the replicas lack
+        # may be in a hint, which only a read can show. So such keys are recorded without their replicas.
+        complete = {
+            key: [*nodes]
+            for key, nodes in self._replicas.items()
+            if not self.ledger.compare(key, _list_ids(copies[key]), self.cluster.world.now_ns()).missing
+        }
+        self.recorder.observe("homes", complete)
+        for node in self.list_members():
+            own = [key for key, nodes in self._replicas.items() if node in nodes]
+            if all(node in copies[key] for key in own):
+                held = {key: [*ids] for key in own if (ids := copies[key][node].ids)}
+                self.recorder.observe("replica", held, node=node, stage=stage)
+
+
+def _differ(copies: Mapping[str, Copy]) -> bool:
+    return len({copy.ids for copy in copies.values()}) > 1
+
+
+def _list_ids(copies: Mapping[str, Copy]) -> dict[str, tuple[Any, ...]]:
+    return {node: copy.ids for node, copy in copies.items()}
+
+
+class _ReplicaBacklog(Backlog):
+    source = "replica reads"
+
+    def __init__(self, inspector: ReplicaInspector, healed_ns: int, *, of_all_keys: bool) -> None:
+        super().__init__()
+        self._inspector, self._ledger, self._healed_ns = inspector, inspector.ledger, healed_ns
+        self._now_ns = inspector.cluster.world.now_ns
+        self._reader = ReplicaReader(inspector.cluster, inspector.workload)
+        self.nodes = inspector.list_members()
+        recent = self._ledger.list_keys(-1 if of_all_keys else self._ledger.agreed_ns, healed_ns)
+        known = {*recent}
+        self._older = [key for key in self._ledger.list_keys(-1, healed_ns) if key not in known]
+        self._sample = self._older[:: len(self._older) // SAMPLE_KEYS + 1]
+        self._unread = deque([*recent, *self._sample])
+        self._open = deque[str]()
+        """The keys that have been read, and that a replica lacked. The next one to read comes first."""
+        self._replicas: dict[str, tuple[str, ...]] = {}
+        self._lags: dict[str, dict[str, Lag]] = {}
+        """The open lags by key and node."""
+        self._missing: dict[str, tuple[set[Any], int]] = {}
+        """The writes that all replicas of a key lacked, and when they did."""
+        self._previous: Copies = {}
+
+    @property
+    def is_empty(self) -> bool:
+        return self.known_ns is not None and not (self._open or self._unread)
+
+    async def update(self) -> None:
+        if self.known_ns is None:
+            while self._unread:
+                if not await self._read_batch(self._unread):
+                    return
+            self.known_ns = self._now_ns()
+            return
+        for _ in range(0, len(self._open), BATCH_KEYS):
+            keys = await self._read_batch(self._open)
+            if not keys or any(self._lags[key] for key in keys):
+                return
+
+    def close(self) -> None:
+        self._reader.close()
+        self._inspector.backlog = None
+
+    async def _read_batch(self, queue: deque[str]) -> list[str]:
+        """Reads the next keys of a queue, and returns them. Returns none if a node did not answer."""
+        keys = [queue[at] for at in range(min(BATCH_KEYS, len(queue)))]
+        for key in (key for key in keys if key not in self._replicas):
+            if (nodes := await self._reader.find_replicas(key)) is None:
+                self.silent = self.nodes
+                return []
+            self._replicas[key] = nodes
+        asked_ns = self._now_ns()
+        copies = await self._reader.read({key: self._replicas[key] for key in keys})
+        self.silent = tuple(
+            sorted({node for key in keys for node in {*self._replicas[key]} - {*copies[key]}})
+        )
+        if self.silent:
+            return []
+        self._inspector.recorder.catch_up()  # a replica may hold a write that the history does not have yet
+        for key in keys:
+            queue.popleft()
+            if self._follow(key, copies[key], asked_ns):
+                self._open.append(key)
+                if key in self._sample:
+                    self._unread += [each for each in self._older if each not in self._sample]
+                    self._sample = []
+        return keys
+
+    def _follow(self, key: str, copies: dict[str, Copy], asked_ns: int) -> bool:
+        """Updates the lags of a key. Returns whether a replica still lacks a write."""
+        held, lags = _list_ids(copies), self._lags.setdefault(key, {})
+        is_truncated = any(copy.is_truncated for copy in copies.values())
+        behind, missing = self._ledger.compare(key, held, self._healed_ns, is_truncated=is_truncated)
+        lacked = dict.fromkeys(behind, asked_ns)
+        were_missing, missed_ns = self._missing.pop(key, (set[Any](), 0))
+        if were_missing & self._ledger.find_shown(key, (id for ids in held.values() for id in ids)):
+            lacked = dict.fromkeys(held, missed_ns) | lacked
+        for node, lacked_ns in lacked.items():
+            if node not in lags:
+                lags[node] = Lag(node, key, lacked_ns)
+                self.lags.append(lags[node])
+            lags[node].lacked_ns = lacked_ns
+        previous, self._previous[key] = self._previous.get(key, {}), copies
+        changed = [node for node in previous if previous[node] != copies[node]]
+        for lag in [lags.pop(node) for node in [*lags] if node not in behind]:
+            lag.arrived_ns = self._now_ns()
+            if changed and lag.node not in changed:  # its value has won, so the other replica was behind
+                lag.node = changed[0]
+        if self._awaits(held) and (late := self._ledger.select_late(key, missing, self._ledger.agreed_ns)):
+            self._missing[key] = late, asked_ns
+        return bool(lags) or key in self._missing
+
+    def _awaits(self, held: Mapping[str, Sequence[Any]]) -> bool:
+        """Whether a write that all replicas lack must still arrive. Weak registers may let an older value win instead."""
+        losses = self._inspector.promise.losses
+        if losses in (None, UNORDERED):
+            return False
+        return self._ledger.keeps_siblings or losses == IN_REAL_TIME or not any(held.values())
