@@ -23,6 +23,8 @@ CATALOGS = re.compile(r"sunder\.(databases(\.[A-Z]\w*)?|(nemeses|workloads)(\.[A
 EXCEPTIONS = {
     ("etcd_locks.py", "sunder.harness.databases.etcd"),  # encodes values and renews leases
     ("nats_damaged.py", "sunder.harness.databases.nats"),  # opens a second connection
+    ("plant.py", "sunder.harness.planted_bugs.apply.apply"),  # plants a bug in sunder's own store
+    ("plant.py", "sunder.harness.planted_bugs.catalog.PLANTED_BUGS"),
     ("properties.md", "sunder.harness.databases.etcd"),  # extends the shipped client
     ("rabbitmq.py", "sunder.harness.databases.rabbitmq"),  # likewise
 }
