@@ -7,7 +7,7 @@ reads. `InspectedComparison` is for a database whose inspector can compare the r
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import chain, groupby
@@ -40,6 +40,9 @@ CONFIRMATIONS = 2
 CONFIRMATIONS_AFTER_DIFFERENCE = 8
 """The same for a key that has differed. A node that asks a random replica may agree by chance, so this number doubles
 whenever the key differs again."""
+
+LacksWrite = Callable[[Any, Sequence[Any]], bool]
+"""Takes a key and the ids in an answer, and says whether an acknowledged write is missing."""
 
 
 class Comparison:
@@ -212,8 +215,8 @@ class KeyComparison(Comparison):
         super().__init__(session, stopwatch)
         self._is_judged = self.must_agree
         self._expected = expected
-        self._keys = [_Key(part, key, 1) for part, key in keys]
-        self._lacks_write: Callable[[Any, Sequence[Any]], bool] | None = None
+        self._keys = [_Key(part, key, CONFIRMATIONS if self.must_agree else 1) for part, key in keys]
+        self._lacks_write: LacksWrite | None = None
         self._ids: dict[str, Sequence[Any]] = {}
         self._clients: dict[tuple[str, str], list[OwnClient]] = {}
         """The readers of each workload and node."""
@@ -224,13 +227,20 @@ class KeyComparison(Comparison):
         self._differed_ns = 0
         self._has_agreed = False
 
-    def await_writes(self, lacks_write: Callable[[Any, Sequence[Any]], bool], *, is_last: bool) -> None:
+    def await_writes(self, lacks_write: LacksWrite, *, is_last: bool) -> None:
         """Also waits while the nodes agree on values that lack an acknowledged write. It may still arrive.
 
         The comparison that `is_last` waits as long for nodes that differ, because the final reads must judge every key.
         """
         self._lacks_write = lacks_write
         self._is_judged |= is_last
+        for key in self._keys if is_last else ():
+            key.needed = CONFIRMATIONS
+
+    def add_keys(self, keys: Iterable[tuple[Session, str]]) -> None:
+        """Compares further keys. To save reads, one pass is enough for them, unless they differ."""
+        known = {key.name for key in self._keys}
+        self._keys += [_Key(part, key, 1) for part, key in keys if key not in known]
 
     def is_settled(self, key: str) -> bool:
         # A node that has served clients, but does not answer now, may be the only one that has a write.
@@ -260,8 +270,6 @@ class KeyComparison(Comparison):
 
     async def run(self) -> None:
         world, watch, attempts = self._world, self._stopwatch, 0
-        for key in self._keys if self._is_judged else ():
-            key.needed = CONFIRMATIONS
         with closing(self):
             while True:
                 attempts += self._recovered_ns is not None

@@ -8,9 +8,8 @@ A read is marked as `settled` if an acknowledged write that it lacks is certainl
 and no write of it can still be on its way. So a run that stops early has judged its earlier rounds.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cache
-from typing import Any
 
 from sunder.checkers.registers.lost_writes import lacks_writes
 from sunder.checkers.verdict import Undecidable
@@ -23,6 +22,7 @@ from sunder.harness.core.rounds.comparison import (
     Comparison,
     InspectedComparison,
     KeyComparison,
+    LacksWrite,
 )
 from sunder.harness.core.rounds.heal_timer import HealTimer
 from sunder.harness.core.rounds.load import Load
@@ -90,7 +90,12 @@ class Examiner:
         # repair damage that the final checks must see.
         parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
         keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
+        further = [(part, self._list_written_keys(part, own)) for part, own in keys]
+        lacks_write = self._suspect_lost_writes()
         comparison = self._choose_comparison(stopwatch)
+        if self._judges_losses and keys and isinstance(comparison, KeyComparison):
+            comparison.await_writes(lacks_write, is_last=False)
+            comparison.add_keys((part, key) for part, own in further for key in own)
         tasks = [  # an audit reads keys through a client of sunder's own
             world.spawn(
                 audit(part, own[:VICTIM_KEYS], [node], patience_seconds=self._find_patience_seconds(node)),
@@ -116,8 +121,8 @@ class Examiner:
         session.cluster.patience.give_up(began_ns, *comparison.silent)
         problem = problem or await self._judge(comparison, difference)
         read = 0
-        for part, own in () if problem else keys:
-            read += len(own) - len(await self._read_keys(part, own, comparison))
+        for (part, own), (_, more) in () if problem else zip(keys, further, strict=True):
+            read += await self._read_keys(part, [*own, *more], comparison, lacks_write)
         found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
         found |= {"problem": problem} if problem else {}
         evidence = Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
@@ -143,15 +148,20 @@ class Examiner:
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
         count = count if part.test.pace.is_thorough else QUICK_KEYS_MAX
-        chosen = part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
-        if not (self._judges_losses and self._load.round.has_more):
-            return chosen
-        idle = part.keys.choose_for_round(part.workload, READ_KEYS_MAX + OLDER_KEYS, is_loaded=False)
-        written = [key for key in idle if key in part.keys.written_ns][:READ_KEYS_MAX]
-        return [*dict.fromkeys([*chosen, *written])]
+        return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
 
-    async def _read_keys(self, part: Session, keys: Sequence[str], comparison: Comparison) -> list[str]:
-        """Reads the keys of a round, so that checkers can judge them. Returns those that could not be read."""
+    def _list_written_keys(self, part: Session, chosen: Sequence[str]) -> list[str]:
+        """Returns the further keys that must be read, so that all writes of the round are judged."""
+        keys = part.keys
+        if not self._judges_losses or keys.written_ns.keys() <= {*chosen}:
+            return []
+        idle = keys.choose_for_round(part.workload, READ_KEYS_MAX + OLDER_KEYS, is_loaded=False)
+        return [key for key in idle[:READ_KEYS_MAX] if key in keys.written_ns and key not in chosen]
+
+    async def _read_keys(
+        self, part: Session, keys: Sequence[str], comparison: Comparison, lacks_write: LacksWrite
+    ) -> int:
+        """Reads the keys of a round, so that checkers can judge them. Returns how many could be read."""
         timer, ledger = self._timer, part.ledger
         may_settle = self._judges_losses and (timer.has_seen_agreement or not timer.comes_before_reads)
         settled = [key for key in keys if may_settle and comparison.is_settled(key)]
@@ -159,14 +169,13 @@ class Examiner:
         unread = await audit(part, keys, meta=dict.fromkeys(settled, meta))
         # As in the final reads, a write is lost only if no node shows it. The nodes may have agreed by chance.
         read = (key for key in settled if key not in unread and key in ledger.answers)
-        lacks_write = self._suspect_lost_writes()
         lacking = [key for key in read if lacks_write(key, ledger.answers[key])]
         for node in part.world.nodes if lacking else ():
             await audit(part, lacking, [node], meta=dict.fromkeys(lacking, meta))
         ledger.note_wait(lacking, part.world.now_ns())
-        return unread
+        return len(keys) - len(unread)
 
-    def _suspect_lost_writes(self) -> Callable[[Any, Sequence[Any]], bool]:
+    def _suspect_lost_writes(self) -> LacksWrite:
         """Returns a function that says whether the ids of an answer lack an acknowledged write of their key.
 
         It reads the history only if the ledger has a suspicion, because that is too expensive for every round.
@@ -174,7 +183,7 @@ class Examiner:
         session = self._session
 
         @cache
-        def read_history() -> Callable[[Any, Sequence[Any]], bool]:
+        def read_history() -> LacksWrite:
             try:
                 return lacks_writes(read_journal(session.journal.bytes()))
             except Undecidable:  # the checker reports this
@@ -191,8 +200,6 @@ class Examiner:
             formed, members = cluster.formation.first, {*session.world.nodes} - cluster.unusable
             is_symmetric = formed is not None and {formed.writer, *formed.saw} >= {*session.world.nodes}
             comparison = KeyComparison(session, stopwatch, keys, members if is_symmetric else ())
-            if self._judges_losses and self._load.round.has_more:
-                comparison.await_writes(self._suspect_lost_writes(), is_last=False)
         elif session.inspector.sees_differences:
             is_loaded = self._session.is_soak
             comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
