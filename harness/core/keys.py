@@ -144,8 +144,6 @@ class Keys:
         """The number of values that auditors have found in this round, for each key that has several."""
         self.wanted: list[Any] = []
         """Further keys for the final reads, because a judge or a comparison has doubts about them."""
-        self.on_events: Callable[[Sequence[Op]], None] = lambda events: None
-        """A further listener that gets all events."""
         self._running: dict[Process, Op] = {}
         self._generations: dict[int, list[Any]] = {}
         """The keys of each generation that has not retired."""
@@ -171,7 +169,6 @@ class Keys:
     def note(self, events: Sequence[Op]) -> None:
         running, used = self._running, self.used
         self.events += len(events)
-        self.on_events(events)
         for event in events:
             process = event.process
             if process.__class__ is not int:

@@ -21,7 +21,6 @@ from sunder.harness.core.keys import Keys
 from sunder.harness.core.logs.watch import AlarmWatch
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.replicas import open_inspector
-from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.spec import guarantees
 from sunder.harness.core.spec.client import takes
@@ -354,7 +353,7 @@ def open_session(
         keys.note(events)
         ledger.note(events)
 
-    journal.listener = note_all if awaits_writes or isinstance(inspector, ClientInspector) else keys.note
+    journal.listener = note_all if awaits_writes or inspector.follows_writes else keys.note
     world.report_to(recorder)
     return Session(
         test=test,

@@ -29,7 +29,10 @@ def main(runs: int = 300, first_seed: int = 1) -> int:
     for asked, each in zip(settings, run_each(settings, Compare), strict=True):
         found.append(each)
         for text in each.differences:
-            print(f"{asked.planted_bug}, seed {asked.seed}, {asked.workload}: {text}", flush=True)
+            print(
+                f"{asked.planted_bug}, seed {asked.seed}, {asked.workload}, {each.verdict}: {text}",
+                flush=True,
+            )
     for name in ("lost", "not_judged", "siblings", "heals"):
         numbers = [getattr(each, name) for each in found]
         print(f"{name}: {sum(numbers):,} in {sum(map(bool, numbers))} runs")

@@ -8,7 +8,6 @@ import pytest
 from commands import ROOT, python
 
 import sunder
-from sunder.checkers.health.agreement import read_agreement
 
 EXAMPLE = ROOT / "examples/dynamo-as-yours"
 FAULTS = "- {at: 0.3s, fault: partition, between: [[n1, n2], [n3]], for: 0.6s}"
@@ -24,7 +23,7 @@ def start(project: Path, at: Path, command: str, *words: str) -> subprocess.Comp
 def test_it_is_valid_and_its_replicas_are_timed(tmp_path: Path) -> None:
     done = start(EXAMPLE, tmp_path, "run", *SHORT)
     assert done.returncode == 0, done.stdout + done.stderr
-    time = read_agreement(sunder.check(tmp_path / "runs/latest").history)
+    time = sunder.check(tmp_path / "runs/latest").figures.convergence
     assert time is not None and time.source == "replica reads" and time.came_last
 
 

@@ -56,6 +56,7 @@ def draw_settings(bug, seed, seconds=6):
 class Comparison(msgspec.Struct):
     """The true numbers of one run, and how its figures differ from them."""
 
+    verdict: str
     lost: int = 0
     not_judged: int = 0
     siblings: int = 0
@@ -71,7 +72,7 @@ class Compare(Task, frozen=True, kw_only=True):
         with ExitStack() as stack:
             truth = Truth(stack)
             result = run_settings(self.settings)
-        found, keys = Comparison(), read_keys(result.history)
+        found, keys = Comparison(result.verdict), read_keys(result.history)
         compare_writes(result, truth, keys, found)
         compare_siblings(result, truth, keys, found)
         compare_heals(result, truth, keys, found)

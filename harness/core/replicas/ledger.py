@@ -15,11 +15,12 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, NamedTuple
 
+from sunder.harness.core.spec.inspector import Acknowledged
 from sunder.history.generator import NEVER
 from sunder.history.op import NEMESIS, PROBE, Op, Process
 
-KEYS_MAX, WRITES_MAX = 10_000, 200
-"""The most keys that are remembered, and the most writes of each. Older ones are no longer followed."""
+KEYS_MAX, WRITES_MAX, ALL_WRITES_MAX = 10_000, 200, 100_000
+"""The most keys that are remembered, the most writes of each, and of all. Older ones are not followed."""
 
 READS = frozenset({"get", "read", "balances", "poll", "watch"})
 """The operations that change no data."""
@@ -61,12 +62,16 @@ class Ledger:
         self.keeps_siblings, self._orders_by_sessions = keeps_siblings, orders_by_sessions
         self.written_ns = -1
         """When an operation that changes data last ended."""
+        self.has_acknowledged = False
+        """Whether a put or a delete has been acknowledged."""
         self.agreed_ns = -1
         """All writes that were acknowledged by this time have reached their replicas, or were awaited in vain."""
         self.answers: dict[Any, Sequence[Any]] = {}
         """The ids that the latest successful read of each key has returned."""
         self._keys = OrderedDict[Any, dict[Any, _Write]]()
         """The writes of each key by id, in the order in which they began. The key with the latest write comes last."""
+        self._count = 0
+        """The number of these writes."""
         self._running: dict[tuple[Process, str], _Write | None] = {}
         """The operations in progress that change data, by process and name."""
         self._known: dict[Any, dict[Process, list[Any]]] = {}
@@ -102,12 +107,15 @@ class Ledger:
         write = _Write(id, is_delete, bool(op.meta.get("ttl_seconds")), op.meta.get("context") or (), op.time)
         writes = self._keys.setdefault(op.key, {})
         self._keys.move_to_end(op.key)
+        self._count += id not in writes
         writes[id] = write
         write.knew = [*self._known.get(op.key, {}).get(op.process, ())]
         if len(writes) > WRITES_MAX:
             del writes[next(iter(writes))]
-        if len(self._keys) > KEYS_MAX:
-            oldest, _ = self._keys.popitem(last=False)
+            self._count -= 1
+        if len(self._keys) > KEYS_MAX or self._count > ALL_WRITES_MAX:
+            oldest, forgotten = self._keys.popitem(last=False)
+            self._count -= len(forgotten)
             self.answers.pop(oldest, None)
             self._known.pop(oldest, None)
         return write
@@ -115,11 +123,11 @@ class Ledger:
     def _end(self, write: _Write, end: Op) -> None:
         write.effective_ns = min(write.effective_ns, end.time)
         if end.type == "ok":
-            write.acknowledged_ns = end.time
+            write.acknowledged_ns, self.has_acknowledged = end.time, True
             if self._orders_by_sessions:
                 self._known.setdefault(end.key, {})[end.process] = [write.id]
         elif end.type == "fail":
-            self._keys.get(end.key, {}).pop(write.id, None)
+            self._count -= self._keys.get(end.key, {}).pop(write.id, None) is not None
 
     def _note_answer(self, read: Op) -> None:
         writes = self._keys[read.key]
@@ -137,6 +145,24 @@ class Ledger:
             for key, writes in reversed(self._keys.items())
             if any(after_ns < write.acknowledged_ns <= by_ns for write in reversed(writes.values()))
         ]
+
+    def find_acknowledged(self, by_ns: int, *, of_all_keys: bool) -> Acknowledged:
+        """Returns the writes that were acknowledged by this time. A forgotten write is not among them."""
+
+        def has_put(key: str, id: int) -> bool:
+            write = self._keys.get(key, {}).get(id)
+            return write is not None and write.acknowledged_ns <= by_ns
+
+        def has_deletes(key: str) -> bool:
+            times_ns = [each.acknowledged_ns for each in self._keys.get(key, {}).values() if each.is_delete]
+            return max(times_ns, default=NEVER) <= by_ns
+
+        return Acknowledged(
+            keys=None if of_all_keys else [*map(str, self.list_keys(self.agreed_ns, by_ns))],
+            has_put=has_put,
+            has_deletes=has_deletes,
+            find_lacking=lambda key, ids: {*self.compare(key, {"": ids}, by_ns).missing},
+        )
 
     def compare(self, key: Any, held: Holdings, by_ns: int, *, is_truncated: bool = False) -> Shortfall:
         """Returns what the replicas of a key lack of the writes that were acknowledged by this time.

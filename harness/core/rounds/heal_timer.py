@@ -24,7 +24,6 @@ from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.rounds.comparison import PATIENCE_NS, SHORT_PATIENCE_NS
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.inspector import Acknowledged, Backlog, Lag
-from sunder.harness.core.writes import Writes
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import MS, NEVER
 from sunder.nemeses.harm import DISK_ERRORS, TO_FILES, Harm
@@ -85,7 +84,6 @@ class HealTimer:
         """How long the run's own reads wait for the replicas, if the convergence time has no limit."""
         self._latest: RoundTime | None = None
         """The latest time that was measured to its end."""
-        self._writes = Writes()
         self._heals = deque[_Heal]()
         """The heals that have not been recorded yet. All but the last one were interrupted by a later fault or heal."""
         self._healed_ns = self._faulted_ns = -1
@@ -98,7 +96,6 @@ class HealTimer:
         if session.inspector.follows_writes and (
             session.test.observes or self._limit_seconds or self._polled
         ):
-            session.keys.on_events = self._writes.note
             session.nemesis.on_fault, session.nemesis.on_unhindered = self._note_fault, self._note_heal
 
     @property
@@ -131,7 +128,8 @@ class HealTimer:
 
     def _note_heal(self, ended_ns: int) -> None:
         at_ns = max(ended_ns, self._faulted_ns)
-        has_writes = self._session.ledger.written_ns >= 0 if self._polled else self._writes.has_any
+        ledger = self._session.ledger
+        has_writes = ledger.written_ns >= 0 if self._polled else ledger.has_acknowledged
         if at_ns > max(0, self._healed_ns) and has_writes:
             self._cut(at_ns)
             self._healed_ns = at_ns
@@ -283,7 +281,7 @@ class HealTimer:
 
     def _find_acknowledged(self, heal: _Heal) -> Acknowledged:
         self._session.recorder.catch_up()
-        return self._writes.find_acknowledged(heal.at_ns, of_all_keys=self._lost_ns is not None)
+        return self._session.ledger.find_acknowledged(heal.at_ns, of_all_keys=self._lost_ns is not None)
 
     def _record(self, heal: _Heal) -> None:
         time = _measure(heal, self._world.now_ns())
@@ -295,7 +293,6 @@ class HealTimer:
             self._latest = time
         if time.upper_ns is not None:
             self._session.ledger.agreed_ns = heal.at_ns
-            self._writes.note_agreement(heal.at_ns)
             if self._lost_ns is not None and self._lost_ns <= heal.at_ns:
                 self._lost_ns = None
 

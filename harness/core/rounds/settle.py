@@ -169,7 +169,9 @@ class Examiner:
         unread = await audit(part, keys, meta=dict.fromkeys(settled, meta))
         # As in the final reads, a write is lost only if no node shows it. The nodes may have agreed by chance.
         read = (key for key in settled if key not in unread and key in ledger.answers)
-        lacking = [key for key in read if lacks_write(key, ledger.answers[key])]
+        lacking = [
+            key for key in read if not part.header.has_quorums and lacks_write(key, ledger.answers[key])
+        ]
         for node in part.world.nodes if lacking else ():
             await audit(part, lacking, [node], meta=dict.fromkeys(lacking, meta))
         ledger.note_wait(lacking, part.world.now_ns())

@@ -26,6 +26,8 @@ class Acknowledged:
     """Whether the put with this key and id is among these writes. Ask only about puts that have taken effect."""
     has_deletes: Callable[[str], bool]
     """Whether this key has deletes, and all of them are among these writes."""
+    find_lacking: Callable[[str, Collection[int]], set[int]]
+    """Returns the ids of those puts that a replica with these values lacks, judged by what their clients had read."""
 
 
 @dataclass

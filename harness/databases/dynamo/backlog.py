@@ -6,9 +6,12 @@ acknowledged before the heal. They are called owed: every primary replica of the
 only about the keys that a replica still lacks. A node reports how long ago each change happened, so neither its wall
 clock nor the pauses between the polls affect the times.
 
+The vector clocks say whether a replica has an owed version. In two cases they cannot, and the contexts of the clients'
+writes decide: if a truncated clock lacks the version's actor, and if an unacknowledged write has replaced an acknowledged
+one on all nodes that had it.
+
 Weak spots: a write is not followed if no node has any trace of it; the checker `lost_writes` judges that. Tombstones have
-no ids, so they are followed only for keys whose deletes were all acknowledged. A truncated vector clock is assumed to
-cover the versions of all actors that it lacks.
+no ids, so they are followed only for keys whose deletes were all acknowledged.
 """
 
 import asyncio
@@ -47,6 +50,15 @@ class _Answer(NamedTuple):
     report: Report
 
 
+class _Owed(NamedTuple):
+    """The versions of a key that the nodes had around the heal."""
+
+    acknowledged: Sequence[Version]
+    """The latest acknowledged version of each actor. A record that covers it also covers the older ones."""
+    others: Sequence[Version]
+    """Later values. A replica need not have them, but it must have the acknowledged writes that they replaced."""
+
+
 class Rings:
     """Remembers the primary replicas of the token ranges, for the latest version of the ring."""
 
@@ -74,7 +86,8 @@ class DynamoBacklog(Backlog):
         self._healed_ns, self._find_acknowledged = healed_ns, find_acknowledged
         self._first: dict[str, _Answer] = {}
         """The first answer of each node, until all members have answered."""
-        self._owed: dict[str, list[Version]] = {}
+        self._owed: dict[str, _Owed] = {}
+        self._acknowledged: Acknowledged | None = None
         self._primaries: dict[str, Sequence[str]] = {}
         self._open: dict[tuple[str, str], Lag] = {}
         """The replicas that still lack a write, by node and key."""
@@ -89,7 +102,9 @@ class DynamoBacklog(Backlog):
         for _, key in self._open:
             for node in self._primaries[key]:
                 wanted.setdefault(node, {})[key] = None
-        self._follow(await self._ask({node: [*keys] for node, keys in wanted.items()}, only_changes=True))
+        answers = await self._ask({node: [*keys] for node, keys in wanted.items()}, only_changes=True)
+        self._acknowledged = None
+        self._follow(answers)
 
     async def _begin(self) -> None:
         """Finds the owed versions, and the replicas that lacked them. This needs one answer from each member."""
@@ -114,7 +129,8 @@ class DynamoBacklog(Backlog):
         if not members <= answers.keys():
             return
         answers, self._first = {node: answers[node] for node in self._probes if node in members}, {}
-        self._owed = _find_owed([answer.report for answer in answers.values()], self._find_acknowledged())
+        acknowledged = self._acknowledged = self._find_acknowledged()
+        self._owed = _find_owed([answer.report for answer in answers.values()], acknowledged)
         for key in self._owed:
             self._primaries[key] = ranges[token(key.encode()) * len(ranges) >> 64]
             for node in self._primaries[key]:
@@ -164,13 +180,11 @@ class DynamoBacklog(Backlog):
                 self.lags.append(lag)
         self._seen_ns |= {node: answer.asked_ns for node, answer in answers.items()}
 
-    def _extend(
-        self, lag: Lag, answer: _Answer, owed: Sequence[Version], states: Sequence[State] | None
-    ) -> None:
+    def _extend(self, lag: Lag, answer: _Answer, owed: _Owed, states: Sequence[State] | None) -> None:
         seen_ns = self._seen_ns.get(lag.node)
         if states is None and seen_ns is None:
             states = [State(answer.report.age_ns, None, EMPTY)]
-        arrival = next((state for state in states or () if _has_all(state.record, owed)), None)
+        arrival = next((state for state in states or () if self._has_all(lag.key, state.record, owed)), None)
         if arrival is None:
             # A node that has restarted since the last poll may have got the write, and lost it again.
             if seen_ns is None or answer.asked_ns - answer.report.age_ns <= seen_ns:
@@ -180,23 +194,44 @@ class DynamoBacklog(Backlog):
             lag.lacked_ns = max(lag.lacked_ns, answer.asked_ns - arrival.age_ns)
         lag.arrived_ns, lag.cause = answer.answered_ns - arrival.age_ns, CAUSES.get(arrival.cause, "")
 
+    def _has_all(self, key: str, record: Record, owed: _Owed) -> bool:
+        """Whether a record has each acknowledged write, or a successor."""
+        if record.versions and not record.clock:  # last-write-wins records have no vector clock
+            return all(max(map(_order, record.versions)) >= _order(each) for each in owed.acknowledged)
+        known = versions.counters(record.clock)
+        doubtful = [each for each in owed.others if each.counter > known.get(each.actor, 0)]
+        for version in (each for each in owed.acknowledged if each.counter > known.get(each.actor, 0)):
+            if record.truncated and version.actor not in known:
+                doubtful.append(version)
+            # A replica may have removed its tombstone earlier than the others.
+            elif record.versions or not version.deleted:
+                return False
+        if not doubtful:
+            return True
+        self._acknowledged = self._acknowledged or self._find_acknowledged()
+        lacking = self._acknowledged.find_lacking(key, _list_ids(record.versions))
+        return not lacking or lacking <= self._acknowledged.find_lacking(key, _list_ids(doubtful))
 
-def _find_owed(reports: Iterable[Report], acknowledged: Acknowledged) -> dict[str, list[Version]]:
-    """Returns the latest acknowledged version of each key and actor. A record that covers it also covers the older ones."""
+
+def _find_owed(reports: Iterable[Report], acknowledged: Acknowledged) -> dict[str, _Owed]:
     seen: dict[str, dict[Version, None]] = {}
     for report in reports:
         records = [(key, state.record) for key, states in report.states.items() for state in states]
         records += [(key, record) for key, hints in report.hints.items() for record in hints]
         for key, record in records:
             seen.setdefault(key, {}).update(dict.fromkeys(record.versions))
-    owed: dict[str, list[Version]] = {}
+    owed: dict[str, _Owed] = {}
     for key, own in seen.items():
-        name, latest = key.removeprefix(PREFIX), dict[int, Version]()
+        name, latest, others = key.removeprefix(PREFIX), dict[int, Version](), list[Version]()
         for version in sorted(own, key=lambda each: -each.counter):
-            if version.actor not in latest and _is_acknowledged(name, version, acknowledged):
+            if version.actor in latest:
+                continue
+            if _is_acknowledged(name, version, acknowledged):
                 latest[version.actor] = version
-        if latest:
-            owed[key] = [*latest.values()]
+            elif not version.deleted:
+                others.append(version)
+        if latest or others:
+            owed[key] = _Owed([*latest.values()], others)
     return owed
 
 
@@ -207,15 +242,8 @@ def _is_acknowledged(key: str, version: Version, acknowledged: Acknowledged) -> 
     return id is not None and acknowledged.has_put(key, int(id[1]))
 
 
-def _has_all(record: Record, owed: Sequence[Version]) -> bool:
-    """Whether a record has each of these versions, or a successor."""
-    if not record.versions:  # a replica may have removed its tombstone earlier than the others
-        return all(version.deleted for version in owed)
-    if not record.clock:  # last-write-wins records have no vector clock
-        return max(map(_order, record.versions)) >= max(map(_order, owed))
-    known = versions.counters(record.clock)
-    # A truncated clock may have lost the entry of a version that it has replaced.
-    return all(v.counter <= known[v.actor] if v.actor in known else record.truncated for v in owed)
+def _list_ids(held: Iterable[Version]) -> set[int]:
+    return {int(found[1]) for version in held if (found := _ID.match(version.body))}
 
 
 def _order(version: Version) -> tuple[int, int, int]:

@@ -6,11 +6,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, ClassVar
 
+import msgspec
 import pytest
 from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -19,7 +21,6 @@ from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import open_session
 from sunder.harness.results.report import agreement
-from sunder.harness.results.tally import make_tally, read_agreement
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
@@ -100,21 +101,12 @@ def behind_until(seconds: float) -> Answers:
 def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -> None:
     found = ended(behind_until(4), WEAK)
     assert {verdict.valid for verdict in found.values()} == {Valid.VALID}
-    time = read_agreement(found.values())
+    time = msgspec.convert(found["convergence"].evidence["agreement"], Agreement)
     assert time is not None
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
-    assert agreement.in_words(time).endswith("n2 got x last; this compares only quiet replicas (limit: 10 s)")
+    said = agreement.in_words(time)
+    assert "n2 got x last; this compares only answers" in said and said.endswith("(limit: 10 s)")
     assert 'class="limit"' in agreement.chart(time)
-
-
-@pytest.mark.parametrize(("differing", "counted"), [(0, {}), (2, {"rounds without agreement": 1})])
-def test_a_campaign_does_not_count_silent_replicas_as_differing(
-    differing: int, counted: dict[str, int]
-) -> None:
-    rounds = [{"round": 1, "at_seconds": 0, "lower": 1, "upper": None}]
-    time = {"seconds": None, "differed_seconds": 1, "watched_seconds": 9, "unit": "keys", "rounds": rounds}
-    evidence = {"agreement": {**time, "curve": [(1, 2), (9, differing)]}}
-    assert make_tally([Verdict(checker="convergence", valid=Valid.UNKNOWN, evidence=evidence)]) == counted
 
 
 def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
@@ -184,7 +176,7 @@ def test_the_convergence_time_of_the_built_in_store_is_measured_and_limited() ->
         )
 
     fast = run("20s")
-    time = read_agreement(fast.checks)
+    time = fast.figures.convergence
     assert fast.verdict is Valid.VALID
     assert time is not None
     assert 0 < time.differed_seconds < (time.seconds or 0)

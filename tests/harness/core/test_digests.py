@@ -5,18 +5,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
 import pytest
 from building import make_test, open_cluster
 from timed_histories import probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.checkers.health.digests import Catchup
 from sunder.checkers.running import run_checker
 from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import guarantees
 from sunder.harness.results.report import progress
-from sunder.harness.results.tally import read_progress
 from sunder.history.journal import read_journal
 from sunder.history.op import Op
 
@@ -170,7 +171,9 @@ def test_a_single_node_is_not_compared() -> None:
 def test_the_chart_blames_the_members_that_are_behind_or_silent(
     answers: dict[str, Any], late: list[str], heading: str
 ) -> None:
-    members = read_progress([compare(lambda node, _seconds: answers[node])])
+    members = msgspec.convert(
+        compare(lambda node, _seconds: answers[node]).evidence["progress"], dict[str, list[Catchup]]
+    )
     assert [node for node, [catchup] in members.items() if catchup.seconds is None] == late
     assert all(catchup.waited_seconds > 1 for [catchup] in members.values())
     assert heading in progress.chart(members)

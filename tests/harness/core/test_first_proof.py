@@ -14,7 +14,6 @@ from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.judging.failure import Failure
-from sunder.harness.results.tally import read_agreement
 from sunder.history.generator import SECOND
 from sunder.history.op import ENDED_EARLY
 from sunder.nemeses import KILL, PARTITION
@@ -47,7 +46,7 @@ def test_a_search_without_a_failure_is_judged_as_usual() -> None:
 def test_a_search_keeps_the_figures_of_the_rounds_before_its_proof() -> None:
     result = search(LogStore(defect="panics-after-restart"), faults=[KILL])
     assert {each.kind for each in result.anomalies} == {"crash"} and "heal" not in result.history.phases
-    assert read_agreement(result.checks)
+    assert result.figures.unrefuted_convergence
 
 
 @pytest.mark.slow

@@ -13,7 +13,6 @@ from log_store import Client, EventualLogStore, LogStore
 import sunder
 from sunder.checkers.health.agreement import Bounds
 from sunder.harness.core.spec import live_judging
-from sunder.harness.results.tally import make_tally, read_agreement, read_progress
 from sunder.history.op import SETTLE, is_auditor
 from sunder.nemeses import KILL, PARTITION, PAUSE
 from sunder.workloads import CAS_REGISTER, REGISTER
@@ -35,7 +34,7 @@ def run(
 
 
 def list_times(result: sunder.Result) -> Sequence[Bounds]:
-    time = read_agreement(result.checks)
+    time = result.figures.unrefuted_convergence
     assert time is not None
     return time.rounds
 
@@ -291,10 +290,10 @@ RESTART = "[{at: 1s, fault: kill, nodes: n3, for: 1s}, {at: 2.1s, fault: settle}
 def test_a_member_that_lags_after_a_round_is_measured_and_drawn(tmp_path: Path) -> None:
     result = run(Digested(catch_up_ms=3000), RESTART, runs=tmp_path, time_seconds=6)
     assert result.verdict == "valid", result
-    progress = read_progress(result.checks)
+    progress = result.figures.members
     assert [each.seconds for each in progress["n1"]] == [0, 0]
     assert [each.seconds for each in progress["n3"]] == [pytest.approx(3, abs=0.5), 0]
-    assert make_tally(result.checks)["members within 5 s"] == 1
+    assert sum(2 < each.seconds <= 5 for own in progress.values() for each in own) == 1
     assert result.folder is not None
     assert "at worst, n3 caught up within 3" in (result.folder / "report.html").read_text()
 
@@ -352,7 +351,7 @@ def test_in_a_soak_members_only_have_to_catch_up(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
     result = run(Digested(catch_up_ms=2000), RESTART, time_seconds=6)
     assert result.verdict == "valid", result
-    assert read_progress(result.checks)["n3"][0].seconds == pytest.approx(2, abs=0.6)
+    assert result.figures.members["n3"][0].seconds == pytest.approx(2, abs=0.6)
     assert (
         run(Digested(catch_up_ms=40_000), RESTART, time_seconds=6, recovery_time_seconds=5).verdict
         == "invalid"

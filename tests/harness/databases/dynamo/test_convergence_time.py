@@ -14,15 +14,14 @@ import sunder
 from sunder.checkers.health.agreement import Agreement
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.configuration import REGISTRIES
-from sunder.harness.core import writes
 from sunder.harness.core.nemesis.effects import Effects
+from sunder.harness.core.replicas import ledger
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.transport import Silence
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.results.report.agreement import chart
 from sunder.harness.results.report.facts import list_main
-from sunder.harness.results.tally import read_measured_agreement
 from sunder.history.generator import SECOND
 from sunder.history.op import Op
 from sunder.store import changes
@@ -42,7 +41,7 @@ def run(faults: str = KILL, options: dict[str, Any] = ONLY_HINTS, **more: Any) -
 
 
 def measure(result: sunder.Result) -> Agreement:
-    time = read_measured_agreement(result.checks)
+    time = result.figures.convergence
     assert time is not None, result.message
     return time
 
@@ -236,18 +235,19 @@ def test_rot_that_shows_only_at_a_later_restart_is_followed() -> None:
     assert measure(result).came_last.startswith("n1 was still behind")
 
 
+@pytest.mark.parametrize(("limit", "most"), [("KEYS_MAX", 4), ("ALL_WRITES_MAX", 8)])
 def test_a_long_run_forgets_old_writes_and_takes_none_of_them_for_acknowledged(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, limit: str, most: int
 ) -> None:
-    monkeypatch.setattr(writes, "REMEMBERED_MAX", 2)
-    seen = writes.Writes()
+    monkeypatch.setattr(ledger, limit, most)
+    seen = ledger.Ledger(keeps_siblings=True)
     for id in range(1, 7):
         put, delete = Op(0, "invoke", "put", f"k{id}", id), Op(0, "invoke", "delete", f"k{id}")
         seen.note([put, put.complete_as("info" if id % 2 == 0 else "ok")])
         seen.note([delete, delete.complete_as("info" if id == 6 else "ok")])
     found = seen.find_acknowledged(SECOND, of_all_keys=True)
     assert [id for id in range(1, 7) if found.has_put(f"k{id}", id)] == [3, 5]
-    assert [id for id in range(1, 7) if found.has_deletes(f"k{id}")] == [5]
+    assert [id for id in range(1, 7) if found.has_deletes(f"k{id}")] == [3, 4, 5]
 
 
 def test_a_node_that_hands_a_key_over_excuses_no_other_replica(
