@@ -5,11 +5,10 @@ from typing import Any
 import pytest
 
 from sunder.checkers.collections.set_full import SetFull
-from sunder.checkers.dynamo import siblings
+from sunder.checkers.dynamo import lost_writes, siblings
 from sunder.checkers.dynamo.lost_writes import LostWrites
 from sunder.checkers.dynamo.resurrection import Resurrection
 from sunder.checkers.dynamo.siblings import Siblings
-from sunder.checkers.registers import lost_writes
 from sunder.checkers.registers.version_graph import Descent, Graph, Reply
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Valid
 from sunder.history.history import History
