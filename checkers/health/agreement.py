@@ -17,6 +17,7 @@ this comparison. The built-in store reports a digest of each token range for it.
 reads every key through every node, and records the result as an observation `agreement`.
 """
 
+import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated, Any, Literal, cast
@@ -292,10 +293,15 @@ def measure_rounds(history: History, limit_seconds: float | None) -> list[Measur
     polled = {t.round: t for _, t in times if t.is_polled and t.is_measured and not t.is_cut_short}
 
     def adds_something(time: RoundTime) -> bool:
-        if own := polled.get(time.round):  # answers count if they still differed when the replicas agreed
-            agreed_ns = own.began_ns + (own.upper_ns or 0)
-            return own.upper_ns is not None and bool(time.what) and time.began_ns + time.lower_ns > agreed_ns
-        return bool(polled) or (time.round in last and not last[time.round].is_measured)
+        if own := polled.get(time.round):
+            # Answers also differ for a moment because of unacknowledged writes. So they count only if they break the
+            # guarantee, and still differed when the replicas agreed.
+            is_broken = time.upper_ns is None or _seconds(time.lower_ns) > (limit_seconds or math.inf)
+            is_later = (
+                own.upper_ns is not None and time.began_ns + time.lower_ns > own.began_ns + own.upper_ns
+            )
+            return is_broken and is_later
+        return bool(polled and time.what) or (time.round in last and not last[time.round].is_measured)
 
     return [*heals, *(each for time, each in quiet.values() if adds_something(time))]
 

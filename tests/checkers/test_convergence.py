@@ -255,12 +255,11 @@ def test_the_headline_names_the_worst_heal() -> None:
     assert "agreed only after 9.0 s (the heal at 1.0 s)" in check(AGREED, *heals, seconds_max=5).reason
 
 
-@pytest.mark.parametrize(("lower", "source"), [(0, "replica reads"), (3, "answers")])
-def test_answers_count_beside_replica_reads_only_if_they_differ_later(lower: int, source: str) -> None:
-    time = read_agreement(
-        tell(RECOVERY, timed(1, 2, is_quiet=False, source="replica reads"), timed(lower, 4))
-    )
-    assert time is not None and time.source == source
+@pytest.mark.parametrize(("lower", "source"), [(0, "replica reads"), (3, "replica reads"), (6, "answers")])
+def test_answers_count_beside_replica_reads_only_if_they_break_the_limit(lower: int, source: str) -> None:
+    times = timed(1, 2, is_quiet=False, source="replica reads"), timed(lower, 7)
+    verdict = check(AGREED, *times, seconds_max=5)
+    assert (verdict.evidence["agreement"]["source"], verdict.fails) == (source, source == "answers")
 
 
 def test_a_saved_result_without_a_source_derives_it() -> None:

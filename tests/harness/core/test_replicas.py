@@ -12,6 +12,8 @@ from test_rounds import DigestClient, run
 import sunder
 from sunder.checkers.health.agreement import Agreement, read_agreement
 from sunder.checkers.observations import find_primaries, stage
+from sunder.harness.core.participants.audits import Audits
+from sunder.harness.core.spec import live_judging
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE, is_auditor
 from sunder.workloads import WORKLOADS
@@ -171,6 +173,24 @@ def test_a_dense_run_reads_every_key_that_a_round_has_written() -> None:
     writes = [op for op in result.history.select("put", "delete") if op.index < settle.index]
     written = {op.key for op in writes} - {op.key for op in writes if op.end > settle.index}
     assert len(written) > 4 and written <= {op.key for op in list_settled(result) if op.index < settle.end}
+
+
+@pytest.mark.slow
+def test_the_audits_of_a_soak_wait_for_the_replicas(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
+    store = make_store(
+        "replica reads", "eventual within 5 s", reads_repair=True, repair_from_ms=HEALED_MS + 4_000
+    )
+    audits = []
+    monkeypatch.setattr(Audits, "_read", lambda self, keys: note_time(self))
+
+    async def note_time(participant: Audits) -> list[str]:
+        audits.append(participant.session.world.now_ns() / 1e6)
+        return []
+
+    result = check(store, time_seconds=9, keys=8)
+    assert result.history.header.windows and result.verdict == "valid", result.message
+    assert audits and not [at for at in audits if HEALED_MS + 50 < at < HEALED_MS + 4_000]
 
 
 def test_a_database_with_few_copies_must_name_the_replicas_of_a_key() -> None:

@@ -217,6 +217,16 @@ def test_an_earlier_heal_does_not_prove_the_limit_for_one_that_a_silent_node_hid
     assert ("Slow convergence" if lag else "n3 did not answer") in result.message
 
 
+@pytest.mark.parametrize(("is_cut_off", "verdict"), [(True, Valid.VALID), (False, Valid.UNKNOWN)])
+def test_a_node_that_clients_cannot_reach_is_not_blamed_for_its_silence(
+    monkeypatch: pytest.MonkeyPatch, is_cut_off: bool, verdict: Valid
+) -> None:
+    silence_n3(monkeypatch, 9)
+    cut_off = "- {at: 1s, fault: cut-off-clients, nodes: n3, for: 1.8s}\n" if is_cut_off else ""
+    faults = EARLY_HEAL + KILL + cut_off + "- {at: 2.9s, fault: pause, nodes: n2, for: 0.01s}"
+    assert run(faults, time="3s", convergence_max="1s").verdict is verdict
+
+
 @pytest.mark.slow
 def test_quiet_replicas_are_judged_if_the_last_heal_of_a_round_is_unverified(
     delay_hints: Any, monkeypatch: pytest.MonkeyPatch
