@@ -105,8 +105,8 @@ class StoreInvoker:
         self._connection.close()
 
     async def _get(self, outer: Op, recorder: Recorder) -> tuple[Op, Read]:
-        final = {"final": True} if outer.meta.get("final") else {}
-        op = Op(outer.process, "invoke", "get", outer.key, node=self._connection.node, meta=final)
+        meta = {name: outer.meta[name] for name in ("final", "settled", "r", "pr") if name in outer.meta}
+        op = Op(outer.process, "invoke", "get", outer.key, node=self._connection.node, meta=meta)
         done, read = await get(self._connection, recorder.invoke(op), self._n)
         return recorder.complete(done), read
 

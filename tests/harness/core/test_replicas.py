@@ -141,7 +141,7 @@ def test_a_write_that_no_replica_has_is_slow_if_it_arrives_and_else_lost(defect:
     assert [each.checker for each in check(store).checks if each.fails] == [failed]
 
 
-@pytest.mark.parametrize("workload", ["register"])
+@pytest.mark.parametrize("workload", ["register", "set"])
 def test_a_settled_read_waits_for_a_late_write(workload: str) -> None:
     store = make_store("answers", "eventual", defect="holds-back-a-write", keeps_siblings=True)
     history = (result := check(store, CUT + NEXT_ROUND, workload, time_seconds=2)).history
