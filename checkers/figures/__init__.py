@@ -10,8 +10,9 @@ Writes
     a write, a delete or an expiry that explains its absence. A stale answer alone proves no loss.
 
     The last view (ending.py) is what the replicas held at the end, or else the final reads. If a run ended before
-    both, it is the last read after a round that had settled, and only earlier writes are judged. A write without a
-    view is not judged. Neither is a missing write that may still exist, for example in a pending hint.
+    both, it is sunder's last read after a round, and only earlier writes are judged. That read proves a loss only if
+    it is marked as settled. A write without a view is not judged. Neither is a missing write that may still exist, for
+    example in a pending hint.
 
     A loss that the guarantee allows is no anomaly, but it is a loss in the figure. With last-write-wins, a write is
     lost if it began after all surviving writes had ended. In sets and carts, each write carries all earlier elements,

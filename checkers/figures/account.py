@@ -7,7 +7,7 @@ from functools import cached_property
 from typing import Any
 
 from sunder.checkers.figures.counts import Fate
-from sunder.checkers.figures.ending import Ending
+from sunder.checkers.figures.ending import Audit, Ending
 from sunder.checkers.figures.siblings import SiblingAudit
 from sunder.checkers.observations import keys_with_hints
 from sunder.checkers.registers.overwrites import order_of
@@ -37,16 +37,18 @@ class Account:
     # The last view
 
     @cached_property
-    def settled(self) -> Reply | None:
-        """The read after a round that stands in for the final reads, if the run ended before them."""
-        return None if self.graph.final_tried or self._ending.last.replicas else self.graph.settled
+    def _audit(self) -> Audit | None:
+        if self.graph.final_tried or self._ending.last.replicas:
+            return None
+        return self._ending.find_audit([each.op for each in self.graph.replies])
 
     @cached_property
     def views(self) -> list[Reply]:
         """The operations that show which values are left. The one that proves most comes first."""
-        if (read := self.settled) is None:
+        if (audit := self._audit) is None:
             return self._ending.list_views(self.graph)
-        return [read, *(each for each in self.graph.replies if each.end > read.op.index)]
+        later = [each for each in self.graph.replies if each.end > audit.read.index]
+        return sorted(later, key=lambda each: each.op is not audit.read)
 
     @cached_property
     def visible(self) -> set[Any]:
@@ -73,9 +75,9 @@ class Account:
     @cached_property
     def _remaining(self) -> set[Any]:
         """The values that are left, and those of the puts that the last view came too early to judge."""
-        if (read := self.settled) is None:
+        if (audit := self._audit) is None:
             return self.visible
-        return self.visible | {id for id in self.graph.begun if self.graph.puts[id].end > read.op.index}
+        return self.visible | {id for id in self.graph.begun if self.graph.puts[id].end > audit.read.index}
 
     @cached_property
     def _expired(self) -> set[Any]:
@@ -96,21 +98,21 @@ class Account:
     @cached_property
     def doubt(self) -> str:
         """Says why the history proves neither that a write is lost, nor that none is. Empty if it proves one of them."""
-        is_open = self.missing or (self.settled and self.graph.acknowledged)
+        is_open = self.missing or (self._audit and self.graph.acknowledged)
         return self._ending.doubt(self.graph.key, self._finals) if is_open else ""
 
     @property
     def lost(self) -> list[Any]:
         """The ids of the acknowledged puts that are certainly lost."""
-        return self.missing if self.settled or not self.doubt else []
+        return self.missing if (self._audit and self._audit.is_settled) or not self.doubt else []
 
     def list_fates(self) -> Iterator[tuple[Any, Fate]]:
         """Yields the id of each acknowledged put with its fate."""
         graph, missing = self.graph, {*self.missing}
-        has_view = self.settled or self._ending.has_view(graph.key, self._finals)
+        has_view = self._audit or self._ending.has_view(graph.key, self._finals)
         shown = graph.shown_by(self._remaining)
         for id, put in graph.acknowledged.items():
-            if not has_view or (self.settled and put.end > self.settled.op.index):
+            if not has_view or (self._audit and put.end > self._audit.read.index):
                 yield id, Fate.NOT_JUDGED
             elif id in missing:
                 yield id, Fate.LOST if self.lost else Fate.NOT_JUDGED

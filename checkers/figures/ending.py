@@ -1,12 +1,21 @@
 """What a run has seen of the nodes after the last heal: their replicas, their hints, and which of them answered."""
 
+from bisect import bisect_left
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from sunder.checkers.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.history.history import History, Operation
-from sunder.history.op import READER
+from sunder.history.op import READER, is_auditor
+
+
+class Audit(NamedTuple):
+    """A read after a round. With all later answers, it stands in for the final reads of a run that ended before them."""
+
+    read: Operation
+    is_settled: bool
+    """Whether a write that these answers lack is lost. Otherwise, it may only be late."""
 
 
 class Ending:
@@ -20,6 +29,7 @@ class Ending:
         hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
         self._pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
         self._unseen = silent_hint_holders(history)
+        self._steps = [op.index for op in history.nemesis]
         self._stores: set[str] = set() if history.header.has_quorums else _find_final_nodes(history)
 
     def list_views(self, graph: Graph) -> list[Reply]:
@@ -30,6 +40,19 @@ class Ending:
         is_stale = bool(seen) and all(snapshot is not None and snapshot.index >= last for snapshot in seen)
         held = [Reply(op, tuple(self.last.holds(node, graph.key))) for node, op in self.last.replicas.items()]
         return held if is_stale else [*reversed(graph.finals), *held]
+
+    def find_audit(self, reads: Sequence[Operation]) -> Audit | None:
+        """Returns sunder's last reads of a key after a round. `reads` are all successful reads of the key, in order."""
+        own = [
+            op for op in reads if op.f == "get" and (is_auditor(op.process) or op.invoke.meta.get("settled"))
+        ]
+        if not own:
+            return None
+        at = bisect_left(self._steps, own[-1].index)
+        began = self._steps[at - 1] if at else -1
+        settled = (op for op in own if op.index > began and op.invoke.meta.get("settled"))
+        first = next(settled, None)
+        return Audit(first or own[-1], is_settled=first is not None)
 
     def list_holdings(self, key: Any) -> list[Reply]:
         """Returns what each node held of a key, in each stage."""

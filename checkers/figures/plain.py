@@ -18,19 +18,19 @@ class PlainAccount:
     def __init__(self, register: Overwrites, ending: Ending) -> None:
         self.register = register
         finals = [read for read in register.finals if read.type == "ok"]
-        settled = [] if register.finals else [op for op in register.reads if op.invoke.meta.get("settled")]
+        audit = None if register.finals else ending.find_audit(register.reads)
         self.has_final_read = bool(finals)
-        self.views = finals or settled[-1:]
+        self.views = [audit.read] if audit else finals
         """The final reads, or the read after a round that stands in for them if the run ended before them."""
-        self._judged_until = settled[-1].index if settled else NEVER if finals else -1
-        later = (op for op in register.reads if op.end > self._judged_until) if settled else ()
+        self._judged_until = audit.read.index if audit else NEVER if finals else -1
+        later = (op for op in register.reads if op.end > self._judged_until) if audit else ()
         self._left = {*map(get_found_value, (*self.views, *later))}
         self.missing = self._find_missing(register.in_real_time())
         """The acknowledged writes that began after all surviving writes had ended."""
         is_open = self.missing or (register.acknowledged and not finals)
         self.doubt = ending.doubt(register.key, finals) if is_open else ""
         """Says why the history proves neither that a write is lost, nor that none is."""
-        self.lost = self.missing if settled or not self.doubt else []
+        self.lost = self.missing if (audit and audit.is_settled) or not self.doubt else []
         """The writes that are certainly lost, whether the guarantee allows that or not."""
 
     def _find_missing(self, order: Overwrites) -> list[Operation]:

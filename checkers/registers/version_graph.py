@@ -48,8 +48,6 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
     finals: list[Reply] = msgspec.field(default_factory=list[Reply])
     """The successful final reads."""
     final_tried: bool = False
-    settled: Reply | None = None
-    """The last read after a round that had settled. An earlier write that it lacks is lost."""
     truncated_at: int = NEVER
     """When the first operation began whose answer says that the key's vector clock has lost entries."""
 
@@ -70,8 +68,6 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
             returned = done.value if op.f == "get" else done.meta.get("returned")
             if returned is not None:
                 self.replies.append(Reply(op, tuple(returned)))
-                if op.f == "get" and op.invoke.meta.get("settled"):
-                    self.settled = self.replies[-1]
             if done.meta.get("truncated"):
                 self.truncated_at = min(self.truncated_at, op.index)
 

@@ -23,7 +23,7 @@ from sunder.checkers.figures.counts import SiblingCounts, WriteCounts
 from sunder.checkers.figures.measure import measure
 from sunder.checkers.running import check_all
 from sunder.harness.results.figures import describe_figures
-from sunder.history.op import NEMESIS, Op
+from sunder.history.op import AUDITOR, NEMESIS, Op
 
 OF_DATA = ("lost_writes", "siblings", "resurrection")
 
@@ -70,6 +70,20 @@ class TestWrites:
         assert figures.writes == WriteCounts(kept=1, lost=1, not_judged=1)
         assert anomalies in (["clobbered"], ["rolled-back"])
         assert describe_figures(figures)["lost writes"] == "1 of 2 judged (1 not judged)"
+
+    @pytest.mark.parametrize("guarantee", ["causal", "register"])
+    def test_an_audit_that_has_not_settled_judges_only_the_writes_that_it_shows(self, guarantee):
+        audit = call(f"{AUDITOR}1", "get", [1], key="x")
+        figures, anomalies = judge(put(1), put(2), audit, checkers=["lost_writes"], lost_writes=guarantee)
+        assert (figures.writes, anomalies) == (WriteCounts(kept=1, not_judged=1), [])
+
+    @pytest.mark.parametrize("guarantee", ["causal", "register"])
+    @pytest.mark.parametrize(("between", "lost"), [([], 0), (call(NEMESIS, "settle", None), 1)])
+    def test_a_write_is_lost_only_if_no_settled_read_of_the_last_round_shows_it(
+        self, guarantee, between, lost
+    ):
+        parts = put(1), put(2, 1), get(2, settled=True), between, get(1, settled=True)
+        assert count_writes(*parts, checkers=["lost_writes"], lost_writes=guarantee).lost == lost
 
     @pytest.mark.parametrize("guarantee", ["causal", "register"])
     @pytest.mark.parametrize("later", [get(2), final(2), final(end="fail")], ids=["read", "final", "failed"])

@@ -7,7 +7,7 @@ reads. `InspectedComparison` is for a database whose inspector can compare the r
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import chain, groupby
@@ -236,11 +236,6 @@ class KeyComparison(Comparison):
         self._is_judged |= is_last
         for key in self._keys if is_last else ():
             key.needed = CONFIRMATIONS
-
-    def add_keys(self, keys: Iterable[tuple[Session, str]]) -> None:
-        """Compares further keys. To save reads, one pass is enough for them, unless they differ."""
-        known = {key.name for key in self._keys}
-        self._keys += [_Key(part, key, 1) for part, key in keys if key not in known]
 
     def is_settled(self, key: str) -> bool:
         # A node that has served clients, but does not answer now, may be the only one that has a write.

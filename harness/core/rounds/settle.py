@@ -44,7 +44,8 @@ READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 QUICK_KEYS_MAX = 4
 """Replaces both limits in a run that is not thorough (`Pace.is_thorough`).
 
-If lost writes are judged, such a run still reads the keys that the round has written.
+If lost writes are judged, such a run still reads the keys that the round has written, each once. It compares only those
+that lack a write.
 """
 
 VICTIM_KEYS = 3
@@ -95,7 +96,6 @@ class Examiner:
         comparison = self._choose_comparison(stopwatch)
         if self._judges_losses and keys and isinstance(comparison, KeyComparison):
             comparison.await_writes(lacks_write, is_last=False)
-            comparison.add_keys((part, key) for part, own in further for key in own)
         tasks = [  # an audit reads keys through a client of sunder's own
             world.spawn(
                 audit(part, own[:VICTIM_KEYS], [node], patience_seconds=self._find_patience_seconds(node)),
@@ -122,7 +122,7 @@ class Examiner:
         problem = problem or await self._judge(comparison, difference)
         read = 0
         for (part, own), (_, more) in () if problem else zip(keys, further, strict=True):
-            read += await self._read_keys(part, [*own, *more], comparison, lacks_write)
+            read += await self._read_keys(part, own, more, comparison, lacks_write)
         found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
         found |= {"problem": problem} if problem else {}
         evidence = Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
@@ -159,23 +159,41 @@ class Examiner:
         return [key for key in idle[:READ_KEYS_MAX] if key in keys.written_ns and key not in chosen]
 
     async def _read_keys(
-        self, part: Session, keys: Sequence[str], comparison: Comparison, lacks_write: LacksWrite
+        self,
+        part: Session,
+        compared: Sequence[str],
+        further: Sequence[str],
+        comparison: Comparison,
+        lacks_write: LacksWrite,
     ) -> int:
         """Reads the keys of a round, so that checkers can judge them. Returns how many could be read."""
+        keys = [*compared, *further]
         timer, ledger = self._timer, part.ledger
         may_settle = self._judges_losses and (timer.has_seen_agreement or not timer.comes_before_reads)
-        settled = [key for key in keys if may_settle and comparison.is_settled(key)]
+        settled = {key for key in keys if may_settle and comparison.is_settled(key)}
         meta = {"settled": True, **comparison.settled_quorum}
         unread = await audit(part, keys, meta=dict.fromkeys(settled, meta))
-        # As in the final reads, a write is lost only if no node shows it. The nodes may have agreed by chance.
-        read = (key for key in settled if key not in unread and key in ledger.answers)
-        lacking = [
-            key for key in read if not part.header.has_quorums and lacks_write(key, ledger.answers[key])
-        ]
-        for node in part.world.nodes if lacking else ():
-            await audit(part, lacking, [node], meta=dict.fromkeys(lacking, meta))
-        ledger.note_wait(lacking, part.world.now_ns())
+        if may_settle and isinstance(comparison, KeyComparison):
+            read = (key for key in keys if key not in unread and key in ledger.answers)
+            lacking = [key for key in read if lacks_write(key, ledger.answers[key])]
+            settled |= await self._await_writes(part, [key for key in lacking if key in further], lacks_write)
+            # As in the final reads, a write is lost only if no node shows it. The nodes may have agreed by chance.
+            lacking = [key for key in lacking if key in settled]
+            for node in part.world.nodes if lacking else ():
+                await audit(part, lacking, [node], meta=dict.fromkeys(lacking, meta))
+            ledger.note_wait(lacking, part.world.now_ns())
         return len(keys) - len(unread)
+
+    async def _await_writes(self, part: Session, keys: Sequence[str], lacks_write: LacksWrite) -> set[str]:
+        """Compares keys whose answers lack a write, and waits for it. Returns the keys that have settled."""
+        if not keys:
+            return set()
+        comparison = KeyComparison(self._session, None, [(part, key) for key in keys])
+        comparison.patience_ns = self._patience_ns
+        comparison.await_writes(lacks_write, is_last=False)
+        comparison.nodes_are_back()
+        await comparison.run()
+        return {*filter(comparison.is_settled, keys)}
 
     def _suspect_lost_writes(self) -> LacksWrite:
         """Returns a function that says whether the ids of an answer lack an acknowledged write of their key.

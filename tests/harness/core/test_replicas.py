@@ -172,7 +172,8 @@ def test_a_dense_run_reads_every_key_that_a_round_has_written() -> None:
     settle = next(op for op in result.history.nemesis if op.f == SETTLE)
     writes = [op for op in result.history.select("put", "delete") if op.index < settle.index]
     written = {op.key for op in writes} - {op.key for op in writes if op.end > settle.index}
-    assert len(written) > 4 and written <= {op.key for op in list_settled(result) if op.index < settle.end}
+    audits = (op for op in result.history.select("get") if is_auditor(op.process) and op.index < settle.end)
+    assert len(written) > 4 and written <= {op.key for op in audits}
 
 
 @pytest.mark.slow
