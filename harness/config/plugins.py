@@ -268,7 +268,12 @@ def register_test(test: Test) -> None:
             f"a replay could not create {kind.__name__} again ({problem}): remove its constructor, and declare each "
             "argument with `sunder.option`"
         ) from None
-    for each in (*test.checkers, *test.faults, *parts_of(test.workload), test.world, test.database):
+    requests, parts = test.workload_options.requests, parts_of(test.workload)
+    # A test has adapted its workload to its client, and a replay will adapt the known workload in the same way.
+    new = [
+        part for part in parts if part.name not in WORKLOADS or WORKLOADS[part.name].adapt(requests) != part
+    ]
+    for each in (*test.checkers, *test.faults, *new, test.world, test.database):
         register(each, replaces=True)
 
 

@@ -11,6 +11,7 @@ import sunder
 from sunder.checkers.guarantees import SESSION_KINDS
 from sunder.checkers.obligations import obligations
 from sunder.checkers.running import check_all
+from sunder.harness.config.plugins import register_test
 from sunder.harness.core.keys import can_retire
 from sunder.harness.core.spec.guarantees import collect
 from sunder.harness.core.spec.validation import find_problems
@@ -156,3 +157,10 @@ def test_a_database_can_limit_its_siblings(level: str) -> None:
     found = judged(Keeping, "cart", register=level)
     assert found["siblings"] == {"siblings_max": 5} and "convergence" in found
     assert "keeps none" in " ".join(find_problems(make_test(Plain, "register", register=level)))
+
+
+def test_a_workload_that_is_adapted_to_its_client_is_still_the_known_one() -> None:
+    test = make_test(Keeping, "deletes")
+    assert test.workload != WORKLOADS["deletes"]
+    register_test(test)
+    assert WORKLOADS["deletes"].generation_operations_max == 0
