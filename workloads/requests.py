@@ -146,8 +146,8 @@ class ContextInvoker(StoreInvoker):
         self._answers: dict[str, list[Read]] = {}
         """The answers for each key. The key with the latest answer comes last."""
         self._keys_max = options.keys + OLD_KEYS_MAX
-        self._delete: Ask | None = None
-        """The delete for which the latest operation reads its key."""
+        self._waiting: Ask | None = None
+        """The write for which the latest operation reads its key."""
 
     def _context(self, op: Op) -> Read:
         answers = self._answers.get(op.key, ())
@@ -157,32 +157,38 @@ class ContextInvoker(StoreInvoker):
     def prepare(self, op: Op) -> Op:
         """Adds the ids that a write will replace, and removes the quorums and lifetimes that the client cannot send.
 
-        A delete becomes a read if the system cannot delete, or if it needs a context and the client knows no value.
+        A delete becomes a read if the system cannot delete, or if it needs a context and the client knows no value. So
+        does every second put to a key that the client has never seen, or else few puts would replace anything.
         """
         node, requests, meta = self._connection.node, self._requests, op.meta
-        self._delete = None
+        self._waiting = None
         if meta and (unsent := {*KEYWORDS[op.f]}.difference(requests.keywords[op.f])):
             meta = {name: each for name, each in meta.items() if name not in unsent}
         if op.f == "get":
             return Op(op.process, "invoke", "get", op.key, node=node, meta=meta)
         read = self._context(op)
         if op.f == "delete" and not (requests.deletes and (read.ids or not requests.contexts)):
-            if requests.deletes and requests.reads_to_delete:
-                self._delete = Ask("delete", op.key, op.value, meta)
+            if requests.deletes and requests.reads_for_context:
+                self._waiting = Ask("delete", op.key, op.value, meta)
+            return Op(op.process, "invoke", "get", op.key, node=node)
+        is_blind = op.f == "put" and requests.contexts and op.key not in self._answers and "back" not in meta
+        if is_blind and requests.reads_for_context and type(op.value) is int and op.value % 2:
+            self._waiting = Ask("put", op.key, op.value, meta)
             return Op(op.process, "invoke", "get", op.key, node=node)
         meta = {**meta, "context": read.replaced_by(op.f, requests)}
         return Op(op.process, "invoke", op.f, op.key, op.value, node=node, meta=meta)
 
     def take_follow_up(self) -> Ask | None:
-        """Returns the delete that had become a read, if this read has found a value."""
-        delete, self._delete = self._delete, None
-        return delete
+        """Returns the write that had become a read, unless this read has failed, or has found nothing to delete."""
+        write, self._waiting = self._waiting, None
+        return write
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
         if op.f == "get":
             done, read = await get(self._connection, op, self._n)
-            if not read.ids:
-                self._delete = None
+            has_context = done.type == "ok" and read.siblings.shown
+            if not has_context or (self._waiting and self._waiting.f == "delete" and not read.ids):
+                self._waiting = None
         else:
             content = op.value if op.f == "put" else None
             done, read = await write(self._connection, op, content, self._context(op).siblings.context)

@@ -32,8 +32,8 @@ class Requests(msgspec.Struct, frozen=True, kw_only=True):
     """Those of KEYWORDS that the client takes."""
     weak_quorums: bool = True
     """Whether a request may ask fewer replicas than usual. The checkers must then know what such a request guarantees."""
-    reads_to_delete: bool = False
-    """Whether a client that knows no value of a key reads the key, and then deletes it. Otherwise, it only reads."""
+    reads_for_context: bool = False
+    """Whether a client that lacks the context for a write reads the key, and then writes it."""
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):

@@ -56,7 +56,7 @@ def describe_requests(database: Database) -> Requests:
         keywords=keywords,
         weak_quorums=is_built_in or (contexts and isinstance(sessions, dict) and "n" in sessions),
         # Clients of the built-in store keep their keys, and get the values with every answer, so they nearly always know some.
-        reads_to_delete=not is_built_in,
+        reads_for_context=not is_built_in,
     )
 
 

@@ -762,32 +762,41 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
     assert world.injections == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])
 
 
-def test_a_delete_that_lacks_a_context_follows_a_read_that_finds_a_value() -> None:
+def test_a_write_that_lacks_a_context_follows_a_read() -> None:
     class Store:
         node = "n1"
 
         async def get(self, key: str, **quorum: Any) -> Siblings:
-            return Siblings((1,), "c1") if key == "full" else Siblings()
+            return Siblings((1,), "c1") if key != "empty" else Siblings()
 
         async def delete(self, key: str, *, context: str, **quorum: Any) -> Siblings:
             sent.append((key, context))
             return Siblings(shown=False)
 
+        async def put(self, key: str, value: int, *, context: str, **wishes: Any) -> Siblings:
+            return await self.delete(key, context=context)
+
         def close(self) -> None: ...
 
     class Deleting(Scene):
         def open(self, process: int, node: str) -> Any:
-            return REGISTER.invoker(Store(), process, Options(requests=Requests(reads_to_delete=True)))
+            return REGISTER.invoker(Store(), process, Options(requests=Requests(reads_for_context=True)))
 
     sent: list[tuple[str, str]] = []
     ops = tuple(
-        TimedOp(time=i * MS, thread=0, f="delete", key=key, value=7, order=i)
-        for i, key in enumerate(("empty", "full"))
+        TimedOp(time=i * MS, thread=0, f=f, key=key, value=i + 1, order=i)
+        for i, (f, key) in enumerate(
+            (("delete", "empty"), ("delete", "full"), ("put", "odd"), ("put", "even"))
+        )
     )
     history = Deleting(lambda *_: asyncio.sleep(0)).run(follow_schedule(Schedule(concurrency=2, ops=ops)))
     assert [(op.f, op.key) for op in history.client] == [
         ("get", "empty"),
         ("get", "full"),
         ("delete", "full"),
+        ("get", "odd"),
+        ("put", "odd"),
+        ("put", "even"),
     ]
-    assert (sent, history.client[-1].invoke.meta) == ([("full", "c1")], {"context": [1]})
+    assert sent == [("full", "c1"), ("odd", "c1"), ("even", None)]
+    assert [op.invoke.meta["context"] for op in history.select("put", "delete")] == [[1], [1], []]
