@@ -43,6 +43,9 @@ All of them are read at the end.
 
 OPERATIONS_PER_KEY_MIN = 4
 
+OPERATIONS_WITH_SIBLINGS_MIN = 20
+"""The same if the database keeps siblings. Its bugs need several clients that read and write one key in turn."""
+
 SAME_KEYS_SECONDS_MAX = 30
 """In a longer run, keys retire if their values or their vector clocks keep growing."""
 
@@ -85,7 +88,10 @@ def choose_lifetime(test: Test, last_fault: Callable[[], object], *, is_judged_l
     least = OPERATIONS_PER_KEY_MIN * test.keys
     most = min(part.generation_operations_max for part in parts) * max(1, test.keys // 10)
     usual = Lifetime(ns=GENERATION_NS, operations_min=least, operations_max=most)
+    keeps_siblings = Checks.of(test.database).guarantees_by_checker(test.workload).get("siblings")
     if any(_hides_lost_writes(test, part) for part in parts):
+        if keeps_siblings and not is_judged_live:
+            usual = replace(usual, operations_min=OPERATIONS_WITH_SIBLINGS_MIN * test.keys)
         if is_judged_live:
             return replace(
                 usual, key_ns=max(KEY_NS_MIN, int(least * SECOND / min(test.rate, USUAL_RATE_MAX)))
@@ -98,7 +104,7 @@ def choose_lifetime(test: Test, last_fault: Callable[[], object], *, is_judged_l
         return None
     if any(part.values_grow for part in parts):
         return Lifetime(operations_max=most)
-    if Checks.of(test.database).guarantees_by_checker(test.workload).get("siblings"):
+    if keeps_siblings:
         planned = int(min(test.rate, USUAL_RATE_MAX) * CLOCK_SECONDS)
         return Lifetime(operations_max=min(most, max(least, planned)))
     return None

@@ -11,8 +11,9 @@ import sunder
 from sunder.checkers.guarantees import SESSION_KINDS
 from sunder.checkers.obligations import obligations
 from sunder.checkers.running import check_all
+from sunder.databases import Dynamo
 from sunder.harness.config.plugins import register_test
-from sunder.harness.core.keys import can_retire
+from sunder.harness.core.keys import can_retire, choose_lifetime
 from sunder.harness.core.spec.guarantees import collect
 from sunder.harness.core.spec.validation import find_problems
 from sunder.harness.judging.verdicts import select_needed_checkers
@@ -164,3 +165,15 @@ def test_a_workload_that_is_adapted_to_its_client_is_still_the_known_one() -> No
     assert test.workload != WORKLOADS["deletes"]
     register_test(test)
     assert WORKLOADS["deletes"].generation_operations_max == 0
+
+
+def test_keys_with_siblings_live_long_enough_for_clients_to_write_them_in_turn() -> None:
+    tests = (make_test(client, "register", register="eventual") for client in (Plain, Keeping))
+    assert [choose_lifetime(each, list, is_judged_live=False).operations_min for each in tests] == [40, 200]
+
+
+@pytest.mark.parametrize(("seconds", "retires"), [(30, False), (60, True)])
+def test_a_long_run_retires_keys_before_their_vector_clocks_grow(seconds: int, retires: bool) -> None:
+    test = sunder.Test(database=Dynamo(), workload=WORKLOADS["register"], time_seconds=seconds, rate=50)
+    lifetime = choose_lifetime(test, list, is_judged_live=False)
+    assert (lifetime and lifetime.operations_max) == (400 if retires else None)
