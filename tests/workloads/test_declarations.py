@@ -174,6 +174,12 @@ def test_keys_with_siblings_live_long_enough_for_clients_to_write_them_in_turn()
 
 @pytest.mark.parametrize(("seconds", "retires"), [(30, False), (60, True)])
 def test_a_long_run_retires_keys_before_their_vector_clocks_grow(seconds: int, retires: bool) -> None:
-    test = sunder.Test(database=Dynamo(), workload=WORKLOADS["register"], time_seconds=seconds, rate=50)
+    test = sunder.Test(
+        database=Dynamo(),
+        world=sunder.Simulator(),
+        workload=WORKLOADS["register"],
+        time_seconds=seconds,
+        rate=50,
+    )
     lifetime = choose_lifetime(test, list, is_judged_live=False)
     assert (lifetime and lifetime.operations_max) == (400 if retires else None)

@@ -1,4 +1,4 @@
-"""The step of `sunder try` that proves that `read_replica` shows a stale value as stale."""
+"""The controls of `read_replica`. Each run proves that it shows a write, and `sunder try` that it shows a stale value."""
 
 import asyncio
 from collections.abc import Collection
@@ -19,7 +19,26 @@ PAUSE_S = 0.1
 
 WRITE_ATTEMPTS = 5
 
+USUAL_REPLICAS = 3
+"""In a larger cluster, it is likely that not every node stores every key."""
+
 ADVICE = "it must return what this node itself stores, and ask no other node"
+
+
+async def control_replica_reads(cluster: RunningCluster) -> None:
+    """Writes a key, and raises ValueError unless a replica comes to show it.
+
+    If the client names no replicas of a large cluster, all nodes must show it. Leaves other errors to the run.
+    """
+    nodes, key = cluster.world.nodes, make_key(cluster)
+    if not has_method(cluster.client, "write") or await _write(
+        cluster, cluster.leader_name or nodes[0], key, OLD
+    ):
+        return
+    needs_all = len(nodes) > USUAL_REPLICAS and not has_method(cluster.client, "replicas")
+    with closing(ReplicaReader(cluster, WORKLOAD)) as reader:
+        if replicas := await reader.find_replicas(key):
+            await _await_value(cluster, reader, key, replicas, needs_all=needs_all)
 
 
 async def try_replica_reads(cluster: RunningCluster, writer: str) -> str:
@@ -36,7 +55,7 @@ async def try_replica_reads(cluster: RunningCluster, writer: str) -> str:
             raise ValueError(f"`replicas` failed on every node ({next(iter(reader.errors.values()), '')})")
         if error := await _write(cluster, writer, key, OLD):
             raise ValueError(f"a write through {writer} failed: {error}")
-        await _await_value(cluster, reader, key, replicas)
+        await _await_value(cluster, reader, key, replicas, needs_all=True)
         victim = next((node for node in reversed(replicas) if node != writer), None)
         if victim is None or not cluster.world.support("partition").mechanism:
             return f"shows a write on {', '.join(replicas)}; not checked with a stale value"
@@ -74,20 +93,20 @@ async def _write(cluster: RunningCluster, node: str, key: str, value: int) -> st
 
 
 async def _await_value(
-    cluster: RunningCluster, reader: ReplicaReader, key: str, nodes: Collection[str]
+    cluster: RunningCluster, reader: ReplicaReader, key: str, nodes: Collection[str], *, needs_all: bool
 ) -> None:
-    """Raises ValueError unless all these nodes come to hold the first value."""
+    """Raises ValueError unless one of these nodes, or all of them, come to hold the first value."""
     seconds, clock = Timing.of(cluster.database).formation_seconds, asyncio.get_running_loop()
     end = clock.time() + seconds
     while True:
         copies = (await reader.read({key: nodes}))[key]
-        node = next((node for node in nodes if node not in copies or copies[node].ids != (OLD,)), None)
-        if node is None:
+        lacking = [node for node in nodes if node not in copies or copies[node].ids != (OLD,)]
+        if len(lacking) < (1 if needs_all else len(nodes)):
             return
         if clock.time() > end:
             break
         await asyncio.sleep(PAUSE_S)
-    if node not in copies:
+    if (node := lacking[0]) not in copies:
         raise ValueError(f"it failed on {node} ({reader.errors[node]}): {ADVICE}")
     raise ValueError(
         f"{seconds:g} s after a write of {OLD}, it returned {[*copies[node].ids]} on {node}: it must return what "

@@ -66,6 +66,8 @@ class Ledger:
         """Whether a put or a delete has been acknowledged."""
         self.agreed_ns = -1
         """All writes that were acknowledged by this time have reached their replicas, or were awaited in vain."""
+        self.unsure: dict[Any, None] = {}
+        """The keys with an unacknowledged write, until their replicas are seen to be equal while no client writes."""
         self.answers: dict[Any, Sequence[Any]] = {}
         """The ids that the latest successful read of each key has returned."""
         self._keys = OrderedDict[Any, dict[Any, _Write]]()
@@ -85,6 +87,10 @@ class Ledger:
     @property
     def is_writing(self) -> bool:
         return bool(self._running)
+
+    def has_rested_since(self, time_ns: int) -> bool:
+        """Whether no write has been in progress since this time."""
+        return self.written_ns <= time_ns and not self.is_writing
 
     def note(self, events: Sequence[Op]) -> None:
         for event in events:
@@ -117,6 +123,7 @@ class Ledger:
             oldest, forgotten = self._keys.popitem(last=False)
             self._count -= len(forgotten)
             self.answers.pop(oldest, None)
+            self.unsure.pop(oldest, None)
             self._known.pop(oldest, None)
         return write
 
@@ -128,6 +135,8 @@ class Ledger:
                 self._known.setdefault(end.key, {})[end.process] = [write.id]
         elif end.type == "fail":
             self._count -= self._keys.get(end.key, {}).pop(write.id, None) is not None
+        elif end.key in self._keys:
+            self.unsure[end.key] = None
 
     def _note_answer(self, read: Op) -> None:
         writes = self._keys[read.key]

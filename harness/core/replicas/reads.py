@@ -7,9 +7,12 @@ on the nodes low.
 
 A write that all replicas lack may wait in a hint. It is followed too, but counts as a lag only if it arrives. Otherwise it
 is lost, and the checker `lost_writes` judges that.
+
+No replica must get an unacknowledged write. But once the clients rest, all replicas must hold the same, so every
+difference is a lag then.
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from typing import Any
@@ -94,6 +97,12 @@ def _differ(copies: Mapping[str, Copy]) -> bool:
     return len({copy.ids for copy in copies.values()}) > 1
 
 
+def _find_unusual(held: Mapping[str, tuple[Any, ...]]) -> list[str]:
+    """Returns the replicas that hold something else than most do."""
+    [(usual, _)] = Counter(held.values()).most_common(1)
+    return [node for node, ids in held.items() if ids != usual]
+
+
 def _list_ids(copies: Mapping[str, Copy]) -> dict[str, tuple[Any, ...]]:
     return {node: copy.ids for node, copy in copies.items()}
 
@@ -108,6 +117,8 @@ class _ReplicaBacklog(Backlog):
         self._reader = ReplicaReader(inspector.cluster, inspector.workload)
         self.nodes = inspector.list_members()
         recent = self._ledger.list_keys(-1 if of_all_keys else self._ledger.agreed_ns, healed_ns)
+        if self._ledger.has_rested_since(healed_ns):
+            recent = [*dict.fromkeys([*recent, *self._ledger.unsure])]
         known = {*recent}
         self._older = [key for key in self._ledger.list_keys(-1, healed_ns) if key not in known]
         self._sample = self._older[:: len(self._older) // SAMPLE_KEYS + 1]
@@ -171,6 +182,10 @@ class _ReplicaBacklog(Backlog):
         held, lags = _list_ids(copies), self._lags.setdefault(key, {})
         is_truncated = any(copy.is_truncated for copy in copies.values())
         behind, missing = self._ledger.compare(key, held, self._healed_ns, is_truncated=is_truncated)
+        if not behind and self._ledger.has_rested_since(self._healed_ns):
+            behind = _find_unusual(held)
+            if not behind:
+                self._ledger.unsure.pop(key, None)
         lacked = dict.fromkeys(behind, asked_ns)
         were_missing, missed_ns = self._missing.pop(key, (set[Any](), 0))
         if were_missing & self._ledger.find_shown(key, (id for ids in held.values() for id in ids)):

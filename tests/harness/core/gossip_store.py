@@ -7,7 +7,7 @@ from log_store import MS, Client
 
 import sunder
 
-DEFECTS = ("none", "loses-a-write", "holds-back-a-write", "n3-keeps-k0-empty")
+DEFECTS = ("none", "loses-a-write", "holds-back-a-write", "n3-keeps-k0-empty", "keeps-a-failed-write")
 
 ARMED_MS = 300
 """A defect that concerns one write hits the first that n2 gets after this time."""
@@ -79,6 +79,9 @@ class Server:
             self.is_armed = False
             if defect == "holds-back-a-write":
                 self.runtime.call_later(3000 * MS, self.publish, key, record)
+            if defect == "keeps-a-failed-write":
+                self.merge(key, record)
+                return "unanswered"
             if defect in ("loses-a-write", "holds-back-a-write"):
                 return None
         return self.publish(key, record)
@@ -103,7 +106,8 @@ class Plain(Client):
         return self.decode(await self.ask("get", key, None, None))
 
     async def write(self, key: str, value: Any) -> None:
-        await self.ask("put", key, value, None)
+        if await self.ask("put", key, value, None):
+            raise sunder.Indefinite("too few replicas answered", error_class="unavailable")
 
     async def delete(self, key: str) -> None:
         await self.ask("put", key, None, None)

@@ -201,3 +201,20 @@ def test_a_database_with_few_copies_must_name_the_replicas_of_a_key() -> None:
     )()
     with pytest.raises(sunder.UsageError, match=r"add the method `replicas\(key\)`"):
         check(database)
+
+
+@pytest.mark.parametrize("source", POLLED)
+def test_replicas_must_also_agree_on_an_unacknowledged_write(source: str) -> None:
+    store = make_store(source, defect="keeps-a-failed-write", reads_repair=True, repair_from_ms=NEVER_MS)
+    assert "were never seen to agree" in check(store, "[]", keys=1000).message
+
+
+async def find_nothing(self: Any, key: str) -> None: ...
+
+
+@pytest.mark.parametrize(("changed", "nodes"), [({"read_replica": find_nothing}, 3), ({"replicas": None}, 5)])
+def test_replica_reads_that_do_not_show_a_write_are_refused(changed: dict[str, Any], nodes: int) -> None:
+    client = type("Own", (Plain,), changed)
+    store = type("Mine", (GossipStore,), {"client": client, "guarantees": {"register": "eventual"}})()
+    with pytest.raises(sunder.UsageError, match=r"`read_replica` does not show a write.*`replicas"):
+        check(store, world=sunder.Simulator(nodes=nodes))
