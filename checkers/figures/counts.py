@@ -87,7 +87,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     """The time after the slowest heal, with the bounds of all heals."""
     diverged: bool = False
     """Whether an anomaly shows that the replicas differ for good. `convergence` then has only what was measured."""
-    members: dict[str, list[Catchup]] = {}
+    members: dict[str, Annotated[list[Catchup], msgspec.Meta(min_length=1)]] = {}
     """How each member caught up with the others, in each comparison of their digests."""
 
     @property

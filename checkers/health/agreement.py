@@ -43,6 +43,7 @@ OBSERVATION = "convergence"
 
 Unit = Literal["keys", "token ranges", "nodes"]
 After = Literal["heal", "write"]
+Seconds = Annotated[float, msgspec.Meta(ge=0, lt=1e15)]
 
 Source = Literal["change log", "replica reads", "digests", "answers"]
 """How the replicas were observed, from the most exact way to the least. "answers" are ordinary reads through each node.
@@ -112,8 +113,8 @@ class Bounds(msgspec.Struct, frozen=True, kw_only=True):
     round: int
     at_seconds: float
     """When the time began, since the start of the run."""
-    lower: float
-    upper: float | None
+    lower: Seconds
+    upper: Seconds | None
     siblings: int | None = None
     """The number of keys that had several values after the round. None if no key was read."""
     came_last: str = ""
@@ -148,14 +149,14 @@ class Round(msgspec.Struct, frozen=True, kw_only=True):
 class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     """The convergence time of a run, which is that of its slowest round. All times are seconds since that round's end."""
 
-    seconds: float | None
+    seconds: Seconds | None
     """The time by which all replicas agreed. None if they were never seen to agree."""
-    differed_seconds: float
+    differed_seconds: Seconds
     """The last time at which replicas were seen to differ. The true convergence time lies between this and `seconds`."""
-    watched_seconds: float
+    watched_seconds: Seconds
     limit_seconds: float | None = None
     unit: Unit
-    curve: tuple[tuple[float, int], ...]
+    curve: Annotated[tuple[tuple[Seconds, int], ...], msgspec.Meta(min_length=1)]
     """The number of keys or token ranges that differed at each time."""
     after: After = "heal"
     is_quiet: bool = True

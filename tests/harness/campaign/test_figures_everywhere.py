@@ -48,6 +48,14 @@ def test_the_console_the_report_and_json_show_the_same_figures(workdir):
         assert f"<dt>{name}</dt><dd>{value.partition(' (')[0]}" in Path("runs/latest/report.html").read_text()
 
 
+@pytest.mark.parametrize("damage", [{"curve": []}, {"seconds": 1e308}, {"watched_seconds": -1}])
+def test_a_damaged_convergence_time_is_refused(damage):
+    time = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": [[0, 0]]}
+    assert msgspec.convert({"convergence": time}, Figures).convergence.seconds == 1
+    with pytest.raises(msgspec.ValidationError, match=next(iter(damage))):
+        msgspec.convert({"convergence": time | damage}, Figures)
+
+
 @settings(max_examples=10, deadline=None)
 @given(JOBS)
 def test_every_summary_of_a_campaign_shows_the_sum_of_its_jobs(jobs):
