@@ -160,6 +160,13 @@ def test_a_database_can_limit_its_siblings(level: str) -> None:
     assert "keeps none" in " ".join(find_problems(make_test(Plain, "register", register=level)))
 
 
+@pytest.mark.parametrize("workloads", ["register,cart", "cart,register"])
+def test_workloads_that_run_together_get_the_widest_limits(workloads: str) -> None:
+    levels = {"register": "eventual within 20 s", "cart": "eventual within 2 s, at most 3 siblings"}
+    found = judged(Keeping, workloads, **levels)
+    assert (found["convergence"]["seconds_max"], found["siblings"]) == (20, True)
+
+
 def test_a_workload_that_is_adapted_to_its_client_is_still_the_known_one() -> None:
     test = make_test(Keeping, "deletes")
     assert test.workload != WORKLOADS["deletes"]

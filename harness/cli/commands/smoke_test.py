@@ -93,7 +93,7 @@ def try_(file: str | None, **flags: Any) -> int:
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
     screen.prose(
         f"       This client supports {count(len(working), 'workload')}: {', '.join(working)}. "
-        "For other workloads, add operations to the client (see `sunder docs clients`)."
+        "`--workload` may choose more; `sunder docs workloads` says which operations each needs."
     )
     if unclear := [
         name for name in declaration.list_workloads(system) if declaration.lacks_guarantee(system, name)

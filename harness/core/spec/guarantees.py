@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 WHOLE_READS = ("get", "read", "txn", "balances")
 """The final reads that change nothing and return all data of a key. Only their answers can be compared."""
 
+LIMITS = {"convergence": "seconds_max", "siblings": "siblings_max"}
+"""The parameter of each checker that a workload may guarantee for its own keys only."""
+
 
 class Checks(Part):
     """Which checkers judge the database, and which obligations do not count."""
@@ -69,12 +72,7 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
 def derive(database: Database, workload: Workload) -> dict[str, Any]:
     """Returns the guarantees that checkers judge. Raises ValueError if the guarantee for this workload is not valid."""
     if isinstance(workload, Several):
-        several = [pair for part in workload.parts for pair in derive(database, part).items()]
-        return (
-            dict(several)
-            | {checker: parameters for checker, parameters in several if parameters}
-            | {"availability": True}
-        )
+        return _combine([derive(database, part) for part in workload.parts]) | {"availability": True}
     found: dict[str, Any] = {
         "availability": database.client.load is None or {"operations": _list_needed_operations(workload)},
         "formation": True,
@@ -92,6 +90,22 @@ def derive(database: Database, workload: Workload) -> dict[str, Any]:
     found |= workload.declare(declared)
     if seconds_max and isinstance(found.get("convergence"), dict):
         found["convergence"] = found["convergence"] | {"seconds_max": seconds_max}
+    return found
+
+
+def _combine(parts: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+    """Returns the guarantees of workloads that run together. A checker judges the keys of all, so the widest limit holds."""
+    pairs = [pair for part in parts for pair in part.items()]
+    found = dict(pairs) | {checker: parameters for checker, parameters in pairs if parameters}
+    for checker, name in LIMITS.items():
+        limits = [
+            cast("dict[str, Any]", own).get(name) if isinstance(own, dict) else None
+            for part in parts
+            if (own := part.get(checker))
+        ]
+        if any(limits) and isinstance(found[checker], dict):
+            others = {key: value for key, value in found[checker].items() if key != name}
+            found[checker] = others | ({} if None in limits else {name: max(filter(None, limits))}) or True
     return found
 
 
