@@ -15,7 +15,18 @@ from sunder.checkers.figures.counts import SiblingCounts
 from sunder.checkers.guarantees import SiblingGuarantee, guarantee_of
 from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, conclude, duplicates
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Findings,
+    Proof,
+    Step,
+    Verdict,
+    anomaly,
+    conclude,
+    duplicates,
+    mark_unmet,
+)
 from sunder.history.history import History, Operation
 
 EXCUSED_VALUES_MIN, EXCUSED_SHARE_MIN = 8, 0.25
@@ -38,6 +49,7 @@ class ReplyCounts(msgspec.Struct):
 class Siblings(Checker):
     name = "siblings"
     claim = "a read returns several values only if they were written concurrently"
+    kinds = {"excuse": "few answers need the excuse of a {}"}
     guarantee = bool | SiblingGuarantee
     judges_windows = True
     needs_final_reads = False
@@ -58,12 +70,6 @@ class Siblings(Checker):
         ]
         if not total.answers:
             undecided.append("no reply contained values")
-        elif _is_excused_too_often(total):
-            undecided.append(
-                f"{total.answers_excused:,} of the {total.answers_truncated:,} answers after a truncation of a vector "
-                f"clock show a replaced value, with up to {total.most} siblings; a truncation excuses that, so the run "
-                "proves nothing about siblings: check which entries the database drops, or let its clocks keep more"
-            )
         counts = ReplyCounts(
             replies=total.answers,
             replies_with_siblings=sum(len(each.siblings.several) for each in accounts),
@@ -72,7 +78,19 @@ class Siblings(Checker):
             truncated_anomalies=total.excused,
         )
         scope = Scope.of_answers(history, "get", "put").counting(total.answers, "replies")
-        return conclude(history, self, found, undecided, counts=counts, scope=scope)
+        return conclude(
+            history, self, found, undecided, counts=counts, scope=scope, proofs=_doubt_the_excuse(total)
+        )
+
+
+def _doubt_the_excuse(total: SiblingCounts) -> list[Proof]:
+    """Adds an obligation of its own, so that a user who waives it still gets all other anomalies."""
+    text = (
+        f"{total.answers_excused:,} of the {total.answers_truncated:,} answers after a truncation of a vector "
+        f"clock show a replaced value, with up to {total.most} siblings; a truncation excuses that, so the run "
+        "proves nothing about siblings: check which entries the database drops, or let its clocks keep more"
+    )
+    return [mark_unmet("excuse:truncation", text)] if _is_excused_too_often(total) else []
 
 
 def _is_excused_too_often(total: SiblingCounts) -> bool:

@@ -48,6 +48,13 @@ def test_the_console_the_report_and_json_show_the_same_figures(workdir):
         assert f"<dt>{name}</dt><dd>{value.partition(' (')[0]}" in Path("runs/latest/report.html").read_text()
 
 
+@pytest.mark.parametrize(("plant", "code", "status"), [([], 0, "met"), (["--plant", "no-dots"], 1, "broken")])
+def test_a_preset_that_truncates_on_purpose_still_judges_siblings(workdir, plant, code, status):
+    printed(["run", "--preset", "pruned-clocks", "--seed", "427199313209", *plant], code)
+    found = {each.name: each.status for each in sunder.check("runs/latest").obligations}
+    assert (found["siblings"], found["excuse:truncation"]) == (status, "waived")
+
+
 @pytest.mark.parametrize("damage", [{"curve": []}, {"seconds": 1e308}, {"watched_seconds": -1}])
 def test_a_damaged_convergence_time_is_refused(damage):
     time = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": [[0, 0]]}
