@@ -17,7 +17,7 @@ RUN = "run --seed 1 --rate 40 --concurrency 3 --keys 1 --time 1.5s --recovery-ti
 KILL = "[{at: 1s, fault: kill, nodes: n1, for: 0.1s}]"
 FAILED_SYNC = "[{at: 0.3s, fault: error-at-failpoint, nodes: n1, failpoint: 'before *sync *', for: 0.2s}]"
 EXPLAIN = "explain runs/latest --budget 0"
-TRUNCATION = "load (server.c:25) ← main (server.c:67)"
+TRUNCATION = "load (server.c:25) ← main (server.c:68)"
 
 
 def sunder(place: Path, words: str, *more: str, **variables: str) -> str:

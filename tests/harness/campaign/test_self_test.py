@@ -164,10 +164,8 @@ def test_a_campaign_catches_early_syncs_and_stays_green(tmp_path: Path, is_kille
         os.killpg(running.pid, signal.SIGKILL)
         finish(running)
     said = project.campaign("--resume", "--no-shrink", code=0).said
-    assert (
-        "tiny found no bug. 1 of 1 job passed. Self-test: caught syncs that return 50 ms early (1 of 1 job)"
-        in said
-    )
+    assert "tiny found no bug. 1 of 1 job passed. Lost writes: 0 of " in said
+    assert "Self-test: caught syncs that return 50 ms early (1 of 1 job)" in said
     assert (project.entries, project.junit_failures) == ([], 0)
     assert project.summary["self_test"][0]["sabotages"][FOLDERS]["result"] == "no effect"
     runs = sorted(project.results.glob("self-test/*"))

@@ -23,7 +23,8 @@ def test_an_exported_run_gets_the_same_verdict(tmp_path: Path, monkeypatch: pyte
     assert out == ""
     assert "use the model set-full" in err
     judged = msgspec.json.decode(printed(["check", "--json", "set.edn"]).out)
-    assert (judged["format"], judged["model"], judged["verdict"]) == ("jepsen-edn", "set-full", "valid")
+    assert (judged["format"], judged["model"], judged["verdict"]) == ("jepsen-edn", "g-set", "valid")
+    assert call(["check", "--model", "set-full", "set.edn"]) == exits.VALID
 
 
 def test_exported_registers_keep_their_initial_values(tmp_path: Path) -> None:
