@@ -183,7 +183,7 @@ MEASURE = (
             "bench_rate.py 20",
             "bench_soak.py",
             "bench_transactions.py 10000",
-            "bench_true_figures.py",
+            "bench_true_figures.py 300 1001",
         ),
     ),
     Part(

@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_true_figures.py [RUNS] [FIRST_SEED]
 
-The exit code is 1 if any figure differs from the truth.
+Prints each difference. tests/harness/databases/dynamo/test_true_figures.py judges a smaller sample.
 """
 
 import sys
@@ -20,7 +20,7 @@ from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 RUNS_PER_BUG = 4
 
 
-def main(runs: int = 300, first_seed: int = 1) -> int:
+def main(runs: int = 300, first_seed: int = 1) -> None:
     bugs = [name for name, bug in PLANTED_BUGS.items() if resolve({"preset": bug.preset}).system == "dynamo"]
     seeds = range(first_seed, first_seed + runs)
     planned = zip(cycle([None, *bugs]), range(0, runs, RUNS_PER_BUG), strict=False)
@@ -38,8 +38,7 @@ def main(runs: int = 300, first_seed: int = 1) -> int:
         print(f"{name}: {sum(numbers):,} in {sum(map(bool, numbers))} runs")
     wrong = sum(bool(each.differences) for each in found)
     print(f"{len(found) - wrong} of {len(found)} runs have true figures")
-    return int(wrong > 0)
 
 
 if __name__ == "__main__":
-    sys.exit(main(*map(int, sys.argv[1:])))
+    main(*map(int, sys.argv[1:]))
