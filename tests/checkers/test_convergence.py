@@ -263,7 +263,7 @@ def test_answers_count_beside_replica_reads_only_if_they_break_the_limit(lower: 
 
 
 def test_a_saved_result_without_a_source_derives_it() -> None:
-    saved = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": []}
+    saved = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": [[0, 0]]}
     saved |= {"is_quiet": False, "rounds": [{"round": 1, "at_seconds": 0, "lower": 0, "upper": 1}]}
     time = msgspec.convert(saved, Agreement)
     assert (time.source, time.rounds[0].source) == ("change log", "change log")
