@@ -44,7 +44,11 @@ class Cassandra(sunder.Database):
     packages = ("org.apache.cassandra:cassandra-all:5.0.9",)
     port = 9042
     tolerance = sunder.Tolerance(
-        expected_exits=(sunder.ExpectedExit("disk-full", "No space left on device"),),
+        expected_exits=(
+            sunder.ExpectedExit("disk-full", "No space left on device"),
+            # A node gives up its start if no peer answers for 30 s, as after a kill of all nodes.
+            sunder.ExpectedExit("kill", "Unable to gossip with any peers", after_seconds=60),
+        ),
     )
     timing = sunder.Timing(
         nemesis_interval_seconds=20.0,  # Cassandra's nodes start slowly
