@@ -5,7 +5,7 @@
 
 from setuptools import find_namespace_packages, setup
 
-PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "workloads")
+PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "timeline", "workloads")
 
 found = find_namespace_packages(include=[f"{part}*" for part in PARTS], exclude=["*__pycache__*"])
 

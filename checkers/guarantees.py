@@ -7,8 +7,7 @@ from typing import Annotated, Any, Literal, TypeVar, get_args
 
 import msgspec
 
-from sunder.checkers.verdict import get_guarantee_options
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, get_guarantee_options
 
 T = TypeVar("T")
 

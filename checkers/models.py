@@ -8,8 +8,8 @@ from typing import Any, Final, cast
 import msgspec
 
 from sunder.checkers.search import Call, Object, Result, find_last_states
-from sunder.checkers.verdict import Anomaly, Step, Undecidable, anomaly
-from sunder.history.history import NEVER, Operation
+from sunder.checkers.verdict import Anomaly, Step, anomaly
+from sunder.history.history import NEVER, Operation, Undecidable
 
 STATES_MAX = 10_000
 """The maximum number of states to visit when the description of an anomaly needs an object's state after a call."""

@@ -9,10 +9,10 @@ import msgspec
 
 from sunder.checkers.health.restore import timelines
 from sunder.checkers.registry import CHECKERS, explain_malformed
-from sunder.checkers.verdict import OverBudget, Undecidable, Valid, Verdict, conclude
+from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
-from sunder.history.history import History, Malformed, TooLarge
+from sunder.history.history import History, Malformed, TooLarge, Undecidable
 from sunder.history.stored import Shortened
 
 UNANSWERED = "no operation of a client succeeded, so nothing was tested"

@@ -6,14 +6,14 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from enum import StrEnum
 from functools import partial
 from operator import attrgetter
-from typing import Any, ClassVar, Literal, TypeVar, cast
+from typing import Any, ClassVar, Literal, TypeVar
 
 import msgspec
 
 from sunder.checkers.scope import Scope
 from sunder.history import plural
 from sunder.history.errors import GARBLED
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History, Operation, Undecidable
 from sunder.history.op import Header
 from sunder.history.own_keys import is_own_key
 
@@ -195,10 +195,6 @@ LOST = frozenset(
 """Kinds of anomaly that mean lost data. Every list of anomalies begins with them."""
 
 
-class Undecidable(Exception):
-    """A checker cannot judge the history. The message says why."""
-
-
 class OverBudget(Undecidable):
     """Judging would take too much memory or time. The message says how to allow more."""
 
@@ -324,12 +320,6 @@ class Checker:
 def is_guaranteed(history: History, checker: str) -> bool:
     """Whether the header declares the guarantee that this checker judges."""
     return bool(history.header.guarantees.get(checker))
-
-
-def get_guarantee_options(history: History, checker: str) -> dict[str, Any]:
-    """Returns the options of a guarantee, or an empty dict if there are none."""
-    declared = history.header.guarantees.get(checker)
-    return cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
 
 
 WORD_MAX = 100

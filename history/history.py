@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import msgspec
 
@@ -92,6 +92,10 @@ class Operation(msgspec.Struct, gc=False):
 
 class Malformed(Exception):
     """The input is not a valid history. The message says which line is wrong, and why."""
+
+
+class Undecidable(Exception):
+    """A checker cannot judge the history. The message says why."""
 
 
 class TooLarge(Exception):
@@ -384,3 +388,9 @@ def match_events(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:
                 f"event {event.index}: process {event.process} completes {event.f!r}, which it has not invoked; "
                 "correct the history"
             )
+
+
+def get_guarantee_options(history: History, checker: str) -> dict[str, Any]:
+    """Returns the options of a guarantee, or an empty dict if there are none."""
+    declared = history.header.guarantees.get(checker)
+    return cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}

@@ -42,7 +42,7 @@ class Harm(Flag):
     CLIENT_CUT = auto()
     """Clients cannot reach the node."""
 
-    # No fault declares the following harms. The timeline (checkers/health/episodes.py) adds them.
+    # No fault declares the following harms. The timeline (timeline/episodes.py) adds them.
     EXITED = auto()
     """The process has ended by itself."""
     BUSY = auto()

@@ -26,18 +26,9 @@ from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.figures.elements import Reads, reads_by_key
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, Consistency, SetGuarantee
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import (
-    Anomaly,
-    Checker,
-    Step,
-    Verdict,
-    anomaly,
-    cap_list,
-    conclude,
-    get_guarantee_options,
-)
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history import plural
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History, Operation, get_guarantee_options
 
 if TYPE_CHECKING:
     from sunder.checkers.collections.kernels import Sets

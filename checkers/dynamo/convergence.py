@@ -31,21 +31,21 @@ from sunder.checkers.health.agreement import (
     read_times,
     rounds,
 )
-from sunder.checkers.health.steps import evidence, seen_after
-from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history import plural
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
+from sunder.timeline.observations import Stage, find_primaries, stage
+from sunder.timeline.steps import evidence, seen_after
 
 AGREED_AT = {
     "full-read": ("read", "after all primary replicas were read"),
     "handoff": ("quiet", "after hinted handoff"),
     "anti-entropy": ("quiet", "after anti-entropy had time to repair them"),
 }
-"""Maps each repair mechanism to the stage after which all replicas must agree (checkers/observations.py), and to the
+"""Maps each repair mechanism to the stage after which all replicas must agree (timeline/observations.py), and to the
 words that describe this moment in messages."""
 
 NAMED_MAX = 3

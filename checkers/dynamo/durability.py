@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
-from sunder.checkers.observations import find_primaries, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -25,6 +24,7 @@ from sunder.checkers.verdict import (
     is_guaranteed,
 )
 from sunder.history.history import History, Operation
+from sunder.timeline.observations import find_primaries, silent_hint_holders, stage
 
 
 class DurabilityCounts(msgspec.Struct):

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude
 from sunder.history.history import History, Malformed, Operation
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.observations import read_observations
 
 MESSAGES = {
     "forgotten-data": "Forgotten data: {node} restarted without {what}, {why}",

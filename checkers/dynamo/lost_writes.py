@@ -19,8 +19,6 @@ from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.figures.ending import Ending
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.guarantees import Losses
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.overwrites import (
     UNORDERED,
     Overwrites,
@@ -46,6 +44,8 @@ from sunder.checkers.verdict import (
 )
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.operations import get_written_value
 
 
 class LossCounts(msgspec.Struct):

@@ -13,21 +13,12 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.figures.account import Account, accounts_of
-from sunder.checkers.observations import Stage, find_primaries, stage
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import (
-    Anomaly,
-    Checker,
-    Step,
-    Verdict,
-    anomaly,
-    conclude,
-    get_guarantee_options,
-    is_guaranteed,
-)
-from sunder.history.history import History, Operation
+from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, is_guaranteed
+from sunder.history.history import History, Operation, get_guarantee_options
+from sunder.timeline.observations import Stage, find_primaries, stage
 
 
 class ResurrectionCounts(msgspec.Struct):

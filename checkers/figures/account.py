@@ -9,10 +9,10 @@ from typing import Any
 from sunder.checkers.figures.counts import Fate
 from sunder.checkers.figures.ending import Audit, Ending
 from sunder.checkers.figures.siblings import SiblingAudit
-from sunder.checkers.observations import keys_with_hints
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
 from sunder.history.history import History, Operation
+from sunder.timeline.observations import keys_with_hints
 
 
 class Account:

@@ -4,10 +4,10 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from sunder.checkers.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
 from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.history.history import History, Operation
 from sunder.history.op import READER, is_auditor
+from sunder.timeline.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
 
 
 class Audit(NamedTuple):

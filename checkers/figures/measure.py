@@ -12,11 +12,11 @@ from sunder.checkers.figures.elements import list_element_fates
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.health.agreement import Agreement, read_agreement
 from sunder.checkers.health.digests import read_catchups
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.health.restore import timelines
 from sunder.checkers.registers.overwrites import WRITES, get_found_value, is_plain
-from sunder.checkers.verdict import Undecidable, Valid, Verdict, get_guarantee_options
-from sunder.history.history import History, Malformed, TooLarge
+from sunder.checkers.verdict import Valid, Verdict
+from sunder.history.history import History, Malformed, TooLarge, Undecidable, get_guarantee_options
+from sunder.timeline.operations import get_written_value
 
 T = TypeVar("T")
 

@@ -7,9 +7,9 @@ from typing import Any
 
 from sunder.checkers.figures.counts import Fate
 from sunder.checkers.figures.ending import Ending
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.overwrites import Overwrites, get_found_value, registers_of
 from sunder.history.history import NEVER, History, Operation
+from sunder.timeline.operations import get_written_value
 
 
 class PlainAccount:

@@ -2,7 +2,7 @@
 
 Faults make even a correct database misbehave. This package uses five rules to distinguish such behavior from a bug.
 
-1. There is one timeline (`episodes.py`). It alone pairs faults with heals, and asks `heals.py` whether a heal has worked.
+1. There is one timeline (`timeline/episodes.py`). It alone pairs faults with heals, and knows whether a heal has worked.
    An episode is one cause on one node or client: a fault, an exit, or maintenance. It has a harm, such as DOWN or
    DISK_FULL, which each fault declares itself.
 

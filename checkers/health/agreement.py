@@ -26,11 +26,11 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
-from sunder.checkers.health.steps import seen_after
-from sunder.checkers.observations import read_observations
 from sunder.history import plural
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE
+from sunder.timeline.observations import read_observations
+from sunder.timeline.steps import seen_after
 
 CURVE_MAX = 200
 """The maximum number of points in `Agreement.curve`."""

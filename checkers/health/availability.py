@@ -15,12 +15,8 @@ from typing import Any
 
 from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health import errors, failover, members, recovery, sentinels
-from sunder.checkers.health.episodes import is_fault, timeline_of
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import explain_lateness
-from sunder.checkers.health.formation import list_standbys
-from sunder.checkers.health.operations import PLAIN_READS, kind_of
-from sunder.checkers.health.steps import description, find_injection, seen_after
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -41,6 +37,10 @@ from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SHORT_VALUES, Header, is_auditor
 from sunder.nemeses.harm import LOSES_DATA, Harm
 from sunder.nemeses.schedule import read_value_limit
+from sunder.timeline.episodes import is_fault, timeline_of
+from sunder.timeline.formation import list_standbys
+from sunder.timeline.operations import PLAIN_READS, kind_of
+from sunder.timeline.steps import description, find_injection, seen_after
 
 NO_PHASE = "run"
 """The phase of all events that come before the first named phase."""

@@ -6,13 +6,13 @@ code that sees it records a `Concern`, and says whether it proves a bug. No chec
 
 from collections.abc import Iterator
 
-from sunder.checkers.health.steps import UNCONFIRMED, seen_after
-from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, mark_unmet
 from sunder.history.concerns import CONCERN, Concern, build_damage_concern
 from sunder.history.history import History, Operation
 from sunder.history.op import SHORT_VALUES, Header
+from sunder.timeline.observations import read_observations
+from sunder.timeline.steps import UNCONFIRMED, seen_after
 
 
 class Concerns(Checker):

@@ -11,17 +11,13 @@ import msgspec
 
 from sunder.checkers.guarantees import CrashGuarantee
 from sunder.checkers.health import deviations, logs, stops
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Cover, Excuses
-from sunder.checkers.health.steps import INJECTION, list_nodes, seen_after
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.observations import is_partial, list_exits, read_observation, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
     Proof,
-    Undecidable,
     Verdict,
     anomaly,
     conclude,
@@ -52,9 +48,12 @@ from sunder.history.cluster_state import (
     STOPPED,
     UNSEEN,
 )
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History, Operation, Undecidable
 from sunder.history.op import FIRST_START, Header
 from sunder.nemeses.harm import Harm
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.observations import is_partial, list_exits, read_observation, select_records
+from sunder.timeline.steps import INJECTION, list_nodes, seen_after
 
 FATAL_SIGNALS = {
     f"exit status {128 + number}": f"SIG{name}"

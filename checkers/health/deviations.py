@@ -11,14 +11,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.logs import last_fault
-from sunder.checkers.observations import list_exits
 from sunder.checkers.verdict import Anomaly, Checker
 from sunder.history.alarms import DEVIATION, Deviation
 from sunder.history.history import NEVER, History
 from sunder.nemeses.fault import KILLING
 from sunder.nemeses.process import Stop
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.observations import list_exits
 
 
 class Doubt(NamedTuple):

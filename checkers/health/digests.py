@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import DigestsGuarantee, guarantee_of
-from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -26,6 +25,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
 )
 from sunder.history.history import History, Operation
+from sunder.timeline.observations import read_observations
 
 OBSERVATION, LOOP = "member-digest", "repeated-work"
 

@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from sunder.checkers.health.episodes import Episode, FaultTimeline, Span
-from sunder.checkers.health.operations import has_direct_clients, is_write
-from sunder.checkers.health.steps import find_injection
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, Operation
+from sunder.timeline.episodes import Episode, FaultTimeline, Span
+from sunder.timeline.operations import has_direct_clients, is_write
+from sunder.timeline.steps import find_injection
 
 AFTERMATH_SECONDS = 10
 """After a heal, nodes may need this long for elections and new connections."""

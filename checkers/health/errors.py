@@ -15,18 +15,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from sunder.checkers.health.episodes import Span
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.formation import list_standbys
-from sunder.checkers.health.operations import (
-    PLAIN_READS,
-    READS,
-    has_direct_clients,
-    identify_client,
-    kind_of,
-    locate,
-    may_need_lock,
-)
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
@@ -43,6 +32,17 @@ from sunder.history.errors import (
 )
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import MAINTENANCE, Header, Process, is_auditor
+from sunder.timeline.episodes import Span
+from sunder.timeline.formation import list_standbys
+from sunder.timeline.operations import (
+    PLAIN_READS,
+    READS,
+    has_direct_clients,
+    identify_client,
+    kind_of,
+    locate,
+    may_need_lock,
+)
 
 OBLIGATION = "errors"
 

@@ -16,11 +16,11 @@ import msgspec
 
 from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit, guarantee_of
 from sunder.checkers.health import ends
-from sunder.checkers.health.episodes import Episode, Span, timeline_of
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Verdict
 from sunder.history.history import NEVER, History
 from sunder.nemeses.harm import ANY_HARM, LOSES_DATA, TO_CLIENTS, TO_FILES, TO_NODES, Harm
+from sunder.timeline.episodes import Episode, Span, timeline_of
 
 EXCUSED = "excuses"
 """The entry in the evidence of a checker that lists what it has excused."""

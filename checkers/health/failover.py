@@ -4,17 +4,17 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.operations import is_write
 from sunder.checkers.health.recovery import ATTEMPTS_MIN, advise_restart
-from sunder.checkers.health.steps import description, evidence
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.verdict import Anomaly, Step, anomaly, get_guarantee_options
-from sunder.history.history import History, Operation
+from sunder.checkers.verdict import Anomaly, Step, anomaly
+from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.history.op import SETTLE
 from sunder.nemeses.harm import Harm
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.operations import is_write
+from sunder.timeline.steps import description, evidence
 
 NO_FAILOVER = "no-failover"
 

@@ -9,9 +9,39 @@ from itertools import pairwise
 from typing import Any, NamedTuple
 
 from sunder.checkers.health import maintenance, partition_leaks, stops
-from sunder.checkers.health.episodes import Episode, Span, timeline_of
-from sunder.checkers.health.heals import is_sound
-from sunder.checkers.health.steps import (
+from sunder.checkers.scope import Scope
+from sunder.checkers.verdict import (
+    Checker,
+    Proof,
+    Verdict,
+    and_more,
+    cap_list,
+    conclude,
+    mark_met,
+    mark_unmet,
+    mark_untested,
+)
+from sunder.history import plural
+from sunder.history.cluster_state import SLOW_NS, ClusterState
+from sunder.history.history import History, Operation, get_guarantee_options
+from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Header, Op
+from sunder.nemeses.fault import (
+    FAULTS,
+    Custom,
+    EndCustom,
+    HealPartition,
+    Restart,
+    RestoreLinks,
+    SettleRing,
+    spares_processes,
+    tag_of,
+)
+from sunder.nemeses.harm import Harm
+from sunder.timeline.episodes import Episode, Span, timeline_of
+from sunder.timeline.heals import is_sound
+from sunder.timeline.maintenance import group_attempts, list_failed
+from sunder.timeline.observations import list_exits
+from sunder.timeline.steps import (
     PRINTED,
     UNCONFIRMED,
     Snapshot,
@@ -29,36 +59,6 @@ from sunder.checkers.health.steps import (
     seen_before,
     select_snapshots,
 )
-from sunder.checkers.observations import list_exits
-from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import (
-    Checker,
-    Proof,
-    Verdict,
-    and_more,
-    cap_list,
-    conclude,
-    get_guarantee_options,
-    mark_met,
-    mark_unmet,
-    mark_untested,
-)
-from sunder.history import plural
-from sunder.history.cluster_state import SLOW_NS, ClusterState
-from sunder.history.history import History, Operation
-from sunder.history.op import BACKUP, LEFT_OUT, MAINTENANCE, NEMESIS, Header, Op
-from sunder.nemeses.fault import (
-    FAULTS,
-    Custom,
-    EndCustom,
-    HealPartition,
-    Restart,
-    RestoreLinks,
-    SettleRing,
-    spares_processes,
-    tag_of,
-)
-from sunder.nemeses.harm import Harm
 
 UNCHANGED = "nothing changed"
 UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
@@ -143,7 +143,7 @@ class Faults(Checker):
             )
         ]
         if MAINTENANCE in families:
-            attempts = [each for own in maintenance.group_attempts(history).values() for each in own]
+            attempts = [each for own in group_attempts(history).values() for each in own]
             families[MAINTENANCE] |= {
                 "requested": len(attempts),
                 "verified": sum(a.has_worked for a in attempts),
@@ -162,7 +162,7 @@ class Faults(Checker):
                 for each in proofs
                 if each.text == UNOBSERVED
             ]
-            + [f"{name}, because it never worked" for name in maintenance.list_failed(history)],
+            + [f"{name}, because it never worked" for name in list_failed(history)],
         )
 
 

@@ -13,11 +13,11 @@ import msgspec
 
 from sunder.checkers.health import logs
 from sunder.checkers.health.crashes import NEAR_NS
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.observations import select_records
-from sunder.checkers.verdict import Anomaly, Checker, Undecidable
+from sunder.checkers.verdict import Anomaly, Checker
 from sunder.history.alarms import Exit, Gap, Match, Processes
-from sunder.history.history import NEVER, History
+from sunder.history.history import NEVER, History, Undecidable
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.observations import select_records
 
 OF_ERRORS = ("assertion", "crash", "thread", "traceback", "uncaught")
 """The kinds of alarms that a failed system call can cause."""

@@ -10,17 +10,14 @@ from typing import Any, NamedTuple, get_args
 import msgspec
 
 from sunder.checkers.health.ends import AT_ONCE_SECONDS
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.observations import is_partial, list_exits, select_records
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
     Proof,
     Step,
-    Undecidable,
     Verdict,
     anomaly,
     conclude,
@@ -30,9 +27,11 @@ from sunder.checkers.verdict import (
 )
 from sunder.history.alarms import EARLY, FILE_ERROR_TEXT, SHELL_NOTICE, STARTING_CLUSTER, Alarm, Exit, Match
 from sunder.history.generator import SECOND
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History, Operation, Undecidable
 from sunder.history.op import Header
 from sunder.nemeses.harm import Harm
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.observations import is_partial, list_exits, select_records
 
 _FULL = re.compile(r"no space left|ENOSPC|quota exceeded", re.IGNORECASE)
 _DAMAGE = re.compile(r"damaged records skipped|cannot recover from the data directory|could not be read back")

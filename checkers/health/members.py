@@ -7,14 +7,14 @@ all other members work.
 
 from collections.abc import Iterator
 
-from sunder.checkers.health.episodes import Span
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.recovery import advise_restart, excuse_lasting_failure
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.observations import list_majority_writes
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Proof, anomaly, mark_met, mark_unmet
 from sunder.history.history import History
+from sunder.timeline.episodes import Span
+from sunder.timeline.observations import list_majority_writes
 
 OBLIGATION = "members"
 

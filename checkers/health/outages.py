@@ -19,13 +19,10 @@ from typing import Any, Literal, cast
 import msgspec
 
 from sunder.checkers.guarantees import OutageGuarantee
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.checkers.health.last_answers import list_last_answers
-from sunder.checkers.health.operations import identify_client, kind_of, locate, may_need_lock
-from sunder.checkers.health.steps import describe_failpoint, description, find_injection, name_of
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -38,10 +35,12 @@ from sunder.checkers.verdict import (
     anomaly,
     cap_list,
     conclude,
-    get_guarantee_options,
 )
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.history.op import is_auditor
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.operations import identify_client, kind_of, locate, may_need_lock
+from sunder.timeline.steps import describe_failpoint, description, find_injection, name_of
 
 OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""

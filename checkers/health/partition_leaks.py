@@ -4,8 +4,8 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Collection, Iterator
 
-from sunder.checkers.health.formation import connections_of
 from sunder.history.history import History, Operation
+from sunder.timeline.formation import connections_of
 
 
 def find(

@@ -6,12 +6,12 @@ node how many were intact, and which were not.
 
 import msgspec
 
-from sunder.checkers.health.formation import serving
-from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history import plural
 from sunder.history.history import History, Operation
+from sunder.timeline.formation import serving
+from sunder.timeline.observations import read_observations
 
 
 class ReadBack(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -9,11 +9,9 @@ from typing import Any, Literal, cast
 import msgspec
 
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
-from sunder.checkers.health.episodes import Span
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.restore import Restored, restores
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -29,6 +27,8 @@ from sunder.checkers.verdict import (
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
+from sunder.timeline.episodes import Span
+from sunder.timeline.observations import read_observations
 
 
 class Calls(msgspec.Struct, omit_defaults=True):

@@ -11,20 +11,21 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.errors import is_fault_of_client, is_known
 from sunder.checkers.health.excuses import Cover, Excuses
-from sunder.checkers.health.formation import Formation, Formed
+from sunder.checkers.health.formation import Formation
 from sunder.checkers.health.last_answers import is_served, list_last_answers
-from sunder.checkers.health.operations import is_write, kind_of
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.observations import SILENCE, Silence, read_observations
 from sunder.checkers.verdict import OPERATIONS_MAX, Anomaly, Proof, Step, anomaly, mark_unmet
 from sunder.history.durations import duration_seconds
 from sunder.history.errors import UNANSWERED, ErrorClass, classify_text, generalize
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import SETTLE
 from sunder.nemeses.harm import DISK_ERRORS
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.formation import Formed
+from sunder.timeline.observations import SILENCE, Silence, read_observations
+from sunder.timeline.operations import is_write, kind_of
 
 OBLIGATION = "availability"
 HUNG_NODE = "hung-node"

@@ -15,12 +15,8 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
-from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.faults import find_unhealed_families, heals_of
-from sunder.checkers.health.formation import read_first_formation
 from sunder.checkers.health.maintenance import MISTAKES
-from sunder.checkers.health.steps import evidence, family_of, seen_after
-from sunder.checkers.observations import read_observations
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -38,6 +34,10 @@ from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation, match_events
 from sunder.history.op import BACKUP, NEMESIS, PROBE, Op
 from sunder.nemeses.harm import Harm
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.formation import read_first_formation
+from sunder.timeline.observations import read_observations
+from sunder.timeline.steps import evidence, family_of, seen_after
 
 
 class RestoredCanary(msgspec.Struct, frozen=True):

@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.steps import INJECTION, describe_failpoint, seen_after, seen_before
 from sunder.checkers.health.symptoms import Kind, Symptom
-from sunder.checkers.verdict import Anomaly, Proof, Undecidable, anomaly, mark_unmet
+from sunder.checkers.verdict import Anomaly, Proof, anomaly, mark_unmet
 from sunder.history import plural
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, Undecidable
 from sunder.nemeses.process import Stop
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.steps import INJECTION, describe_failpoint, seen_after, seen_before
 
 KILLED_LATE = "killed after its grace period"
 """The end of a node's entry in the evidence of a stop, if the node did not exit by itself."""

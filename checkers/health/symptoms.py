@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
-from sunder.checkers.health.episodes import Span
-from sunder.checkers.health.steps import Subject
 from sunder.history.history import NEVER, Operation
+from sunder.timeline.episodes import Span
+from sunder.timeline.steps import Subject
 
 
 class Kind(StrEnum):

@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.transactions import transaction
@@ -19,14 +18,14 @@ from sunder.checkers.transactions.isolation import Transactions
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
-    Undecidable,
     Valid,
     Verdict,
     conclude,
     impossible_value,
     several_values,
 )
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, Undecidable
+from sunder.timeline.operations import get_written_value
 
 Steps = list[list[Any]]
 """The steps of a transaction, such as `["r", key, value]`."""

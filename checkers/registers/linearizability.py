@@ -26,16 +26,8 @@ from sunder.checkers.registers.model import (
 )
 from sunder.checkers.scope import Scope
 from sunder.checkers.search import Result, search, shrink
-from sunder.checkers.verdict import (
-    Anomaly,
-    Checker,
-    OverBudget,
-    Undecidable,
-    Verdict,
-    conclude,
-    explain_untested,
-)
-from sunder.history.history import History, Operation
+from sunder.checkers.verdict import Anomaly, Checker, OverBudget, Verdict, conclude, explain_untested
+from sunder.history.history import History, Operation, Undecidable
 
 if TYPE_CHECKING:
     from sunder.checkers.registers.zones import Undecided

@@ -14,10 +14,10 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.guarantees import RegisterGuarantee
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.search import Call, Configuration, Object
 from sunder.checkers.verdict import Anomaly, Step, anomaly, impossible_value, several_values, value_text
 from sunder.history.history import NEVER, Operation
+from sunder.timeline.operations import get_written_value
 
 
 class _Placeholder(msgspec.Struct, frozen=True):

@@ -16,17 +16,10 @@ from copy import copy
 from typing import Any, Self
 
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
-from sunder.checkers.health.operations import get_written_value
-from sunder.checkers.verdict import (
-    Anomaly,
-    Step,
-    Undecidable,
-    impossible_value,
-    several_values,
-    value_text,
-)
+from sunder.checkers.verdict import Anomaly, Step, impossible_value, several_values, value_text
 from sunder.history.errors import DEFECTS, UNSENT
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, Undecidable
+from sunder.timeline.operations import get_written_value
 
 WRITES = ("put", "delete", "cas")
 

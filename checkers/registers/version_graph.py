@@ -13,8 +13,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from sunder.checkers.verdict import Undecidable, get_guarantee_options
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History, Operation, Undecidable, get_guarantee_options
 
 T = TypeVar("T")
 

@@ -15,10 +15,10 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.model import KINDS
 from sunder.checkers.verdict import Anomaly, anomaly
 from sunder.history.history import History, Operation
+from sunder.timeline.operations import get_written_value
 
 
 class Versioned(NamedTuple):

@@ -22,11 +22,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Malformed, Operation
+from sunder.timeline.operations import get_written_value
 
 Place = tuple[int, Any]
 """Identifies a change by its position and its key."""

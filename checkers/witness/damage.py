@@ -16,9 +16,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from sunder.checkers.health.ends import AFTERMATH_SECONDS
-from sunder.checkers.health.episodes import Span, timeline_of
-from sunder.checkers.health.operations import get_written_value
-from sunder.checkers.health.steps import describe_failpoint
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import (
     LOST,
@@ -34,6 +31,9 @@ from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, PROBE
 from sunder.nemeses.harm import TO_FILES, Harm
+from sunder.timeline.episodes import Span, timeline_of
+from sunder.timeline.operations import get_written_value
+from sunder.timeline.steps import describe_failpoint
 
 Judge = Callable[[History], Verdict]
 

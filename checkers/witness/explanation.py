@@ -4,8 +4,6 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Any, cast
 
-from sunder.checkers.health.operations import get_written_value
-from sunder.checkers.observations import find_primaries
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly, ids, readable, value_text
 from sunder.checkers.witness.subhistory import Source
@@ -13,6 +11,8 @@ from sunder.history import plural
 from sunder.history.errors import UNANSWERED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import HOLD, NEMESIS, PROBE
+from sunder.timeline.observations import find_primaries
+from sunder.timeline.operations import get_written_value
 
 OTHERS_SHOWN_MAX = 3
 """The maximum number of unrelated ids to list. If there are more, the text only says how many."""

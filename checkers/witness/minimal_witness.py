@@ -10,12 +10,12 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
 from sunder.checkers.witness.explanation import EDGE_MEANING
 from sunder.checkers.witness.subhistory import Cut, Source, TooLargeToCut
 from sunder.history.history import NEVER, History, Operation, TooLarge
 from sunder.history.op import NEMESIS, PROBE
+from sunder.timeline.operations import get_written_value
 
 LINES_MAX = 100_000
 """The maximum number of events to judge while minimising the witnesses of one verdict. After that, the remaining

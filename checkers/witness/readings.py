@@ -18,19 +18,9 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from sunder.checkers import models
-from sunder.checkers.verdict import (
-    Anomaly,
-    Checker,
-    OverBudget,
-    Undecidable,
-    Verdict,
-    get_guarantee_options,
-    ids,
-    readable,
-    value_text,
-)
+from sunder.checkers.verdict import Anomaly, Checker, OverBudget, Verdict, ids, readable, value_text
 from sunder.checkers.witness.subhistory import Source, TooLargeToCut, without_condition
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, Undecidable, get_guarantee_options
 
 KINDS = {
     "linearizability": ("stale-read", "impossible-result"),

@@ -13,12 +13,12 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.operations import get_written_value
 from sunder.checkers.registers.version_graph import Graph
-from sunder.checkers.verdict import Anomaly, Checker, get_guarantee_options
+from sunder.checkers.verdict import Anomaly, Checker
 from sunder.history.compiled import NoColumns
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import NEVER, History, Operation, get_guarantee_options
 from sunder.history.op import NEMESIS, PROBE, Op
+from sunder.timeline.operations import get_written_value
 
 OUTSIDE_MAX = 500
 """The maximum number of operations outside the witness that a sub-history may contain. They are included because they

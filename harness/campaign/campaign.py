@@ -40,6 +40,7 @@ from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.common import screen
 from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.wording import join_items
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging import run_files
@@ -48,7 +49,6 @@ from sunder.harness.reproduce.executor import STOPPED, Build, Executor, NoAnswer
 from sunder.harness.reproduce.other_failures import list_attempts
 from sunder.harness.results import environment
 from sunder.harness.results.recording import discard_folder, point_latest
-from sunder.harness.results.wording import join_items
 from sunder.history.op import OWN_SYSTEMS
 from sunder.history.stored import without_gc
 

@@ -10,9 +10,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from sunder.checkers.health.concerns import list_concerns
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.health.maintenance import group_attempts
-from sunder.checkers.health.steps import CANDIDATES, UNCONFIRMED, description, family_of, seen_after
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import AVOIDED, Coverage
@@ -26,6 +23,9 @@ from sunder.history.history import History
 from sunder.history.op import BACKUP, MAINTENANCE
 from sunder.nemeses.schedule import read_value_limit
 from sunder.nemeses.target import LEADER
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.maintenance import group_attempts
+from sunder.timeline.steps import CANDIDATES, UNCONFIRMED, description, family_of, seen_after
 
 FAULT, FAILPOINT, SETTING, GOAL = "fault", "failpoint", "setting", "goal"
 

@@ -15,7 +15,7 @@ from statistics import NormalDist, fmean, median
 from sunder.checkers.figures.counts import add_siblings, add_writes
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import Convergence, Outcome, Reported, Spread, Totals, Worse
-from sunder.harness.results.wording import format_seconds
+from sunder.harness.common.wording import format_seconds
 
 CONVERGENCE, OUTAGE = "convergence", "the outage after {}"
 """The names of the measures. Each type of fault has an outage of its own."""

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from sunder.checkers.figures.counts import Figures
 from sunder.checkers.health import errors
-from sunder.checkers.health.steps import family_of
 from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
@@ -26,6 +25,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.execution import LateMistake
+from sunder.harness.explain import unusual
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.result import Recorded, Result
@@ -33,7 +33,7 @@ from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.harness.reproduce.determinism import SAME, SecondProcess
 from sunder.harness.reproduce.executor import NoAnswer, Task
-from sunder.harness.results import run_folder, unusual
+from sunder.harness.results import run_folder
 from sunder.harness.results.recording import (
     Recording,
     correct_reports,
@@ -47,6 +47,7 @@ from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
 from sunder.nemeses.schedule import Schedule
+from sunder.timeline.steps import family_of
 
 UNKNOWN = "unknown"
 """Takes the place of the checker in the reason why a job is unknown."""

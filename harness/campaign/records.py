@@ -10,9 +10,9 @@ import msgspec
 from sunder.checkers.figures.counts import SiblingCounts, WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
+from sunder.harness.explain.unusual import is_warning
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.conditions import Conditions
-from sunder.harness.results.unusual import is_warning
 
 Coverage = dict[str, dict[str, int]]
 """How often each goal was reached, by its kind and its name (coverage.py)."""

@@ -15,8 +15,6 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.health.steps import seen_after
 from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.campaign.catches import list_sabotaged, loses_power
 from sunder.harness.campaign.config import Plan
@@ -26,6 +24,7 @@ from sunder.harness.campaign.job import Job, name_run
 from sunder.harness.campaign.log import Log, NotWritten
 from sunder.harness.campaign.records import Effect, Outcome, Sabotaged, SelfTestPlan
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.wording import mapping
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.registry import DATABASES, find_world
@@ -40,10 +39,11 @@ from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.reproduce.executor import STOPPED, Build, NoAnswer
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import create_folder, discard_folder
-from sunder.harness.results.wording import mapping
 from sunder.history.history import History, Malformed
 from sunder.history.journal import read_journal
 from sunder.machine.disk.sabotage import EARLY_SYNCS, SABOTAGE, SABOTAGES, UNDONE_SYNCS
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.steps import seen_after
 from sunder.workloads.registers import UNORDERED
 
 SHARE, JOBS_MAX = 1 / 20, 5

@@ -8,7 +8,6 @@ from contextlib import ExitStack, closing, suppress
 from functools import cache, partial
 from itertools import islice
 
-from sunder.checkers.health.formation import Formed
 from sunder.checkers.running import check_all
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem, UsageError
@@ -28,6 +27,7 @@ from sunder.history.generator import draws, sequence
 from sunder.history.op import Header
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Kill, Restart
+from sunder.timeline.formation import Formed
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options, Workload
 

@@ -4,12 +4,12 @@ This is only a note in the details of the verdict. Only an experiment can show w
 (harness/reproduce/experiments.py).
 """
 
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.health.steps import seen_after
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History, Malformed, Operation
 from sunder.machine.disk.file_systems import BEYOND_EXT4, OLDER_NAMES, RENAMED_CONTENT
 from sunder.nemeses.harm import Harm
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.steps import seen_after
 
 
 def list_harsh_losses(history: History) -> list[Operation]:

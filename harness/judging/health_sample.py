@@ -11,13 +11,13 @@ from collections.abc import Iterable, Sequence
 from typing import Any, cast
 
 from sunder.checkers.health.errors import is_known
-from sunder.checkers.health.operations import kind_of
 from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX
 from sunder.history.errors import generalize
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.timeline import Timeline
+from sunder.timeline.operations import kind_of
 
 FIRST_EVENTS = 4_000
 """The first events of a run are all kept, up to this number. They show whether the nodes share their data."""

@@ -18,7 +18,7 @@ from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registry import find_checker
 from sunder.checkers.running import Around
-from sunder.checkers.verdict import Valid, Verdict, get_guarantee_options
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.judging import run_files, verdicts
 from sunder.harness.judging.resource_limits import ResourceLimits
@@ -30,7 +30,7 @@ from sunder.history.formats.catalog import GUESS, FormatOptions
 from sunder.history.formats.data_types import DATA_TYPES
 from sunder.history.formats.meaning import Reading, doubt_guess
 from sunder.history.formats.notations import IGNORE
-from sunder.history.history import History, Malformed
+from sunder.history.history import History, Malformed, get_guarantee_options
 from sunder.history.limits import printable, short
 from sunder.history.op import Header
 from sunder.history.stored import Stored, with_rare_gc

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.failover import NO_FAILOVER
 from sunder.checkers.health.faults import Faults
-from sunder.checkers.health.steps import evidence, family_of
 from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
@@ -20,6 +19,7 @@ from sunder.history.excerpt import Excerpt
 from sunder.history.history import NEVER, History
 from sunder.history.journal import read_journal
 from sunder.history.op import BACKUP, SETTLE
+from sunder.timeline.steps import evidence, family_of
 
 
 class PrefixJudge:

@@ -13,7 +13,7 @@ import msgspec
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem
 
-PACKAGES = ("store", "workloads")
+PACKAGES = ("store", "timeline", "workloads")
 """The packages that are copied. Planted bugs may change only these."""
 
 VARIABLE = "SUNDER_VARIANT"

@@ -11,9 +11,7 @@ from typing import Any, Literal, assert_never
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.health import errors, maintenance
-from sunder.checkers.health.episodes import timeline_of
-from sunder.checkers.health.steps import describe_failpoint, seen_after
+from sunder.checkers.health import errors
 from sunder.checkers.obligations import PROGRESS, Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
@@ -42,6 +40,9 @@ from sunder.history.limits import short
 from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.pacing import reconnect_events
 from sunder.nemeses.pins import Pins
+from sunder.timeline import maintenance
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.steps import describe_failpoint, seen_after
 
 START_ATTEMPTS = 120
 """An attempt gets the time of this many short runs in addition to its own, because images may have to be built first."""

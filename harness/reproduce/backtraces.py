@@ -8,9 +8,9 @@ from types import FrameType
 from typing import NamedTuple
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.explain.stacks import Frame, Thread
 from sunder.harness.reproduce import debuggers
 from sunder.harness.reproduce.debuggers import Language
-from sunder.harness.results.report.why.stacks import Frame, Thread
 from sunder.lockstep import Program, ThreadIds
 from sunder.machine.failpoints.functions import find_own_publishers, shorten_go_name
 

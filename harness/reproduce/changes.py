@@ -5,6 +5,7 @@ from os.path import basename
 from typing import Any, NamedTuple
 
 from sunder.harness.common import screen
+from sunder.harness.common.wording import join_items, mapping
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -14,7 +15,6 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results.environment import Revisions, describe_code, describe_revision
 from sunder.harness.results.run_folder import SavedRun
-from sunder.harness.results.wording import join_items, mapping
 from sunder.history import capture
 from sunder.history.generator import MS
 from sunder.history.history import History, Operation

@@ -13,12 +13,12 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
+from sunder.harness.explain.stacks import Moment, Stacks, summarize
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import backtraces, replaying
 from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs
 from sunder.harness.reproduce.inputs import Input, Replay
-from sunder.harness.results.report.why.stacks import Moment, Stacks, summarize
 from sunder.harness.worlds.lockstep.world import InspectedLockstep, Lockstep
 from sunder.harness.worlds.simulator.inspection import InspectedSimulator
 from sunder.history import capture

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from sunder.harness.common import progress
+from sunder.harness.explain.needs import FAILURES_MIN, NeededFault, Needs
 from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import list_harsh_losses
 from sunder.harness.judging.result import AnomalyKey
@@ -24,7 +25,6 @@ from sunder.harness.reproduce.shrinking.oracle import Oracle, Question
 from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder
-from sunder.harness.results.report.why.needs import FAILURES_MIN, NeededFault, Needs
 from sunder.machine.draws import MOMENT_BITS
 from sunder.nemeses import pacing
 from sunder.nemeses.pins import Pins

@@ -7,14 +7,14 @@ from typing import Any
 import msgspec
 
 from sunder.harness.core.spec.test import Test
+from sunder.harness.explain import decisive, explanation
+from sunder.harness.explain.case import Case, Finding
+from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.explain.stacks import Moment, Stacks
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce import debugging, inputs
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import recording, run_folder
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import decisive, explanation
-from sunder.harness.results.report.why.case import Case, Finding
-from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.shrunk_runs import choose_anomaly
 from sunder.history.capture import Event
 

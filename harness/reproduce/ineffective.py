@@ -1,13 +1,13 @@
 """Finds the faults that had no effect in an attempt to repeat a run."""
 
 from sunder.checkers.health.faults import faults_without_effect
-from sunder.checkers.health.operations import is_write
-from sunder.checkers.health.steps import description, family_of, seen_after
 from sunder.harness.judging.result import Result
 from sunder.history.history import History, Operation
 from sunder.history.op import NEMESIS
 from sunder.nemeses.failpoint import SEND_UNSYNCED
 from sunder.nemeses.fault import FAMILY_OF
+from sunder.timeline.operations import is_write
+from sunder.timeline.steps import description, family_of, seen_after
 
 
 def find_ineffective_faults(result: Result) -> dict[int, str]:

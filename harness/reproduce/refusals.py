@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from sunder.checkers.health.availability import fault_windows, lacks_more_than_successes
 from sunder.checkers.health.errors import find_losers, is_answer, is_calm, is_conflict
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.operations import identify_client, is_write
 from sunder.checkers.obligations import Status
 from sunder.checkers.registry import find_checker
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.ineffective import had_nothing_to_lose
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.schedule import select_scheduled_operations
+from sunder.timeline.operations import identify_client, is_write
 from sunder.workloads.keys import list_keys
 
 

@@ -19,13 +19,14 @@ from sunder.harness.config import configuration
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
+from sunder.harness.explain import unusual
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs, note_changes
 from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input, Replay
-from sunder.harness.results import run_folder, unusual
+from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
 from sunder.history.limits import printable

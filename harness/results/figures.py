@@ -1,7 +1,7 @@
 """Puts the figures of a run into words. The console, the report and the summaries of a campaign share them."""
 
 from sunder.checkers.figures.counts import Figures, SiblingCounts, WriteCounts
-from sunder.harness.results.wording import format_seconds
+from sunder.harness.common.wording import format_seconds
 
 LOST, SIBLINGS, CONVERGENCE = "lost writes", "unresolved siblings", "convergence"
 

@@ -3,22 +3,20 @@
 import os
 import re
 import shlex
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
-from typing import NamedTuple
-
-import msgspec
 
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import world_settings
 from sunder.harness.config.registry import WORLDS, find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.explain.focus import Focus, Step
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder
 from sunder.harness.results.shrunk_runs import choose_anomaly
-from sunder.harness.results.wording import clock
 
 REGRESSIONS = "tests/regressions"
 
@@ -29,11 +27,6 @@ _PURPOSES = {
     "confirm": "Try the same schedule on real nodes, to rule out the simulation as the cause",
     "capsule": "Pack the run into one file, to send it to a colleague",
 }
-
-
-class Step(msgspec.Struct, frozen=True):
-    purpose: str
-    command: str
 
 
 def after_failure(
@@ -50,18 +43,6 @@ def after_failure(
         else "shrink"
     )
     return {name: Step(_PURPOSES[name], commands[name]) for name in (first, *_PURPOSES) if name in commands}
-
-
-class Focus(NamedTuple):
-    """What an explanation has found out about the anomaly with this message."""
-
-    message: str
-    node: str
-    begin_ns: int
-    """Shortly before the decisive event."""
-    decisive_ns: int
-    losses: Sequence[tuple[str, int]]
-    """Where and when disks have lost something."""
 
 
 def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:

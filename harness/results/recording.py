@@ -26,20 +26,20 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
+from sunder.harness.explain import explanation, needs, stacks, unusual
+from sunder.harness.explain.case import list_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import environment as surroundings
-from sunder.harness.results import next_steps, output, run_folder, unusual
+from sunder.harness.results import next_steps, output, run_folder
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.why import explanation, needs, stacks
-from sunder.harness.results.report.why.case import list_lines
-from sunder.harness.results.wording import clock
 from sunder.history import capture
 from sunder.history.blocks import compress
 from sunder.history.history import History

@@ -12,7 +12,6 @@ from typing import ClassVar, Literal, Protocol
 
 import msgspec
 
-from sunder.checkers.health.steps import as_mapping
 from sunder.checkers.health.stops import KILLED_LATE, OVERDUE, Overdue
 from sunder.harness.common.errors import MachineProblem
 from sunder.harness.common.tasks import concurrently, from_each
@@ -21,6 +20,7 @@ from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.process import Kill, Pause, ProcessFault, Restart, Resume, Stop, Throttle
+from sunder.timeline.steps import as_mapping
 
 Signal = Literal["KILL", "TERM", "STOP", "CONT"]
 

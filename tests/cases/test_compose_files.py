@@ -9,10 +9,10 @@ import yaml
 from case_folders import Case, copy_case, select_obligations
 from containers import needs_compose
 
-from sunder.checkers.observations import list_exits
 from sunder.harness.common import exits
 from sunder.history.history import Operation
 from sunder.history.journal import read_journal
+from sunder.timeline.observations import list_exits
 
 pytestmark = needs_compose
 

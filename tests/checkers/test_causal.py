@@ -10,8 +10,8 @@ from test_oracles import many
 
 from sunder.checkers.registers.causal import Causal
 from sunder.checkers.running import check_all
-from sunder.checkers.verdict import Undecidable, Valid
-from sunder.history.history import History, Operation
+from sunder.checkers.verdict import Valid
+from sunder.history.history import History, Operation, Undecidable
 from sunder.history.op import Header
 from sunder.history.text import parse
 

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 from timed_histories import NODES, S, call, ns, probe, start, step, tell
 
-from sunder.checkers.health.episodes import Span, timeline_of
 from sunder.checkers.health.excuses import TABLE, Excuses
 from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.running import check_all, run_checker
@@ -19,6 +18,7 @@ from sunder.history.history import NEVER, History
 from sunder.history.op import Op
 from sunder.nemeses.fault import FAULTS, INSTANT, Custom, Disruption, tag_of
 from sunder.nemeses.harm import DECLARABLE, Harm
+from sunder.timeline.episodes import Span, timeline_of
 
 BUILT_IN = [tag_of(each) for each in get_args(Disruption) if each is not Custom]
 

@@ -7,7 +7,6 @@ from test_error_ledger import NODES, fault, heal, observe, pair
 
 from sunder.checkers.health import partition_leaks
 from sunder.checkers.health.deviations import list_doubts
-from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly
@@ -16,6 +15,7 @@ from sunder.history.alarms import DEVIATION, PEERS_STARTING
 from sunder.history.cluster_state import EXITED, STARTING
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
+from sunder.timeline.episodes import timeline_of
 
 S = 10**9
 

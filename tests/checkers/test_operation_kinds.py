@@ -5,9 +5,9 @@ from typing import Any
 import pytest
 from test_episodes import NODES, call, inject, probe, tell
 
-from sunder.checkers.health.operations import identify_client, is_write, kind_of
 from sunder.checkers.running import run_checker
 from sunder.history.op import Header
+from sunder.timeline.operations import identify_client, is_write, kind_of
 
 READ, WRITE = ["r", "x", None], ["w", "x", 1]
 

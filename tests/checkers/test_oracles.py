@@ -19,17 +19,9 @@ from tiny_histories import ELEMENTS, FAULTS, REGISTERS, SINGLE_VALUES, Tiny
 
 from examples import FEW
 from sunder.checkers.registry import CHECKERS
-from sunder.checkers.verdict import (
-    ANOMALIES_MAX,
-    OPERATIONS_MAX,
-    Checker,
-    Undecidable,
-    Valid,
-    Verdict,
-    conclude,
-)
+from sunder.checkers.verdict import ANOMALIES_MAX, OPERATIONS_MAX, Checker, Valid, Verdict, conclude
 from sunder.checkers.witness.explanation import witness_lines
-from sunder.history.history import History
+from sunder.history.history import History, Undecidable
 
 DRAWN = 600
 """The number of random histories for each checker. Every verdict and every kind of anomaly must occur among them."""

@@ -10,8 +10,8 @@ from sunder.checkers.health.errors import Ledger
 from sunder.checkers.health.sentinels import explain_missing_sentinel
 from sunder.checkers.health.stops import KILLED_LATE
 from sunder.checkers.running import run_checker
+from sunder.harness.explain.run.fault_spans import facts, read_faults
 from sunder.harness.judging.verdicts import judge
-from sunder.harness.results.report.charts.fault_spans import facts, read_faults
 from sunder.harness.results.report.page import render
 from sunder.history.errors import CLIENT_KILLED
 from sunder.history.op import Op

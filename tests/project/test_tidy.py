@@ -23,7 +23,7 @@ from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
 
 ROOT = Path(__file__).parents[2]
-ROOMS = ("harness", "lockstep", "machine", "workloads", "checkers", "nemeses", "history", "store")
+ROOMS = ("harness", "lockstep", "machine", "workloads", "checkers", "timeline", "nemeses", "history", "store")
 
 SHOWN = (".py", ".js", ".sh", ".txt", ".yaml")
 """The types of files with texts that users see."""

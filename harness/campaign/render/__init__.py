@@ -23,9 +23,10 @@ from sunder.harness.campaign.render import exports, junit, page, text, webhook
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.explain import unusual
 from sunder.harness.judging import run_files
 from sunder.harness.reproduce import capsule
-from sunder.harness.results import run_folder, unusual
+from sunder.harness.results import run_folder
 from sunder.harness.results.recording import incomplete, write_report
 from sunder.harness.results.report.lists import INDEX
 from sunder.history.history import Malformed

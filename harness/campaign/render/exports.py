@@ -14,8 +14,8 @@ from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Longest, Summary
+from sunder.harness.common.wording import cut
 from sunder.harness.judging import run_files
-from sunder.harness.results.wording import cut
 
 JSON = "summary.json"
 METRICS = "metrics.prom"

@@ -16,12 +16,12 @@ from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.wording import cut, format_seconds, join_items
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import figures, run_folder
 from sunder.harness.results.environment import commit_of
 from sunder.harness.results.next_steps import next_commands
-from sunder.harness.results.wording import cut, format_seconds, join_items
 from sunder.history.limits import printable
 from sunder.history.plural import count
 

@@ -18,15 +18,15 @@ from sunder.harness.cli.options import FILE, option, with_debugger, with_plugins
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, scratch, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.wording import clock
 from sunder.harness.core.spec.test import Test
+from sunder.harness.explain.stacks import ARROW, Moment
 from sunder.harness.judging import run_files
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import backtraces, debuggers, debugging, explaining, inputs, replaying
 from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.debuggers import Request
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.results.report.why.stacks import ARROW, Moment
-from sunder.harness.results.wording import clock
 from sunder.history.capture import Event
 from sunder.history.limits import printable
 from sunder.lockstep import InspectionHook

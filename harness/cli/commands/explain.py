@@ -27,9 +27,15 @@ from sunder.harness.cli.options import (
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError, positive_seconds
+from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
+from sunder.harness.explain import explanation
+from sunder.harness.explain.explanation import Evidence, Explanation
+from sunder.harness.explain.needs import Needs
+from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.explain.stacks import Moment, Stacks
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.archives import UNPACKED
 from sunder.harness.judging.failure import Failure
@@ -38,13 +44,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.results import next_steps, recording, run_folder, shrunk_runs
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import explanation
-from sunder.harness.results.report.why.explanation import Evidence, Explanation
-from sunder.harness.results.report.why.needs import Needs
-from sunder.harness.results.report.why.stacks import Moment, Stacks
 from sunder.harness.results.run_folder import SavedRun
-from sunder.harness.results.wording import clock
 from sunder.history.history import History
 from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage

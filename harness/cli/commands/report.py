@@ -127,7 +127,7 @@ def _of_run(path: Path, output: Path | None, judged: Result | None) -> Path:
 
 
 def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed: ResourceLimits) -> Path:
-    from sunder.harness.results.next_steps import Step
+    from sunder.harness.explain.focus import Step
     from sunder.harness.results.report.page import render
 
     file = sources.history_file(path)

@@ -23,6 +23,7 @@ from sunder.harness.common import exits, processes, progress, screen
 from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.wording import join_items
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration, fault_schedule, plugins
 from sunder.harness.config.build import build_test
@@ -44,7 +45,6 @@ from sunder.harness.planted_bugs import apply
 from sunder.harness.results import next_steps, output
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Interrupted, run_in_folder
-from sunder.harness.results.wording import join_items
 from sunder.history.plural import count
 from sunder.nemeses.schedule import TimedFault
 

@@ -18,6 +18,7 @@ from sunder.harness.common.paths import shorten_path
 from sunder.harness.config.objects import make_test, read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
+from sunder.harness.explain.run.fault_text import describe_fault
 from sunder.harness.judging import run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.planted_bugs import apply
@@ -25,7 +26,6 @@ from sunder.harness.reproduce import emitting, inputs, shrinking
 from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps
-from sunder.harness.results.report.charts.fault_text import describe_fault
 from sunder.history.plural import count
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.workloads import find_workload, large_values

@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.maintenance import Attempt
 from sunder.harness.common.options import Option, form_of, option
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec import declaration
@@ -21,6 +20,7 @@ from sunder.history.op import MAINTENANCE
 from sunder.history.recorder import Recorder
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.fault import Evidence
+from sunder.timeline.maintenance import Attempt
 
 AWAITED_NS_MAX = 5_000_000_000
 """How long a fault waits for the end of the operation that it is aimed at."""

@@ -11,8 +11,6 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.heals import has_reverted
-from sunder.checkers.health.steps import PRINTED
 from sunder.harness.common.options import Option
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -21,6 +19,8 @@ from sunder.harness.core.spec.fault import CUSTOM_FAULTS, Fault, command_that_he
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.nemeses.custom import DEAD, UNHEALED, Custom, EndCustom, Values
 from sunder.nemeses.fault import Evidence
+from sunder.timeline.heals import has_reverted
+from sunder.timeline.steps import PRINTED
 
 POLL_S = 0.1
 

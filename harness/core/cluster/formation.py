@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.formation import Formed
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.cluster import sockets
@@ -25,6 +24,7 @@ from sunder.harness.core.spec.properties import Violated, properties_of
 from sunder.history.cluster_state import EXITED
 from sunder.history.errors import UNSENT, ClassifiedError
 from sunder.history.op import Op
+from sunder.timeline.formation import Formed
 from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.connection import Definite, Indefinite
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal
 
-from sunder.checkers.health.steps import UNCONFIRMED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.spec.client import Node, describe
@@ -17,6 +16,7 @@ from sunder.harness.core.spec.running_world import NodeControl, State
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.process import Resume
+from sunder.timeline.steps import UNCONFIRMED
 
 if TYPE_CHECKING:
     from sunder.harness.core.cluster.cluster import RunningCluster

@@ -18,8 +18,8 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, NamedTuple, cast
 
-from sunder.checkers.health.formation import Connections
 from sunder.harness.core.spec.client import Node
+from sunder.timeline.formation import Connections
 
 THREAD = "client"
 """The name of the threads of clients. Each client has its own."""

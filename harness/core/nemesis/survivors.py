@@ -10,7 +10,6 @@ from contextlib import closing
 import msgspec
 
 from sunder.checkers.health.recovery import SECONDS_MIN
-from sunder.checkers.observations import SILENCE, Silence
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import RETRY_NS
@@ -23,6 +22,7 @@ from sunder.nemeses.custom import DEAD
 from sunder.nemeses.fault import Action, Disruption, Evidence
 from sunder.nemeses.harm import Harm, read_harm
 from sunder.nemeses.target import nodes_in
+from sunder.timeline.observations import SILENCE, Silence
 
 
 class Survivors:

@@ -10,7 +10,6 @@ from itertools import product
 import msgspec
 
 from sunder.checkers.health.members import UNTESTED
-from sunder.checkers.observations import MAJORITY_WRITE, MajorityWrite
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
 from sunder.harness.core.cluster.patience import CLUSTER
@@ -23,6 +22,7 @@ from sunder.harness.core.spec.parts import Replication, Tolerance
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import SECOND
 from sunder.nemeses.process import Pause, Resume
+from sunder.timeline.observations import MAJORITY_WRITE, MajorityWrite
 
 
 class MemberProof(Participant):

@@ -6,7 +6,6 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.operations import kind_of_request
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.keys import can_retire
@@ -17,6 +16,7 @@ from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import sequence, skip_operations
 from sunder.history.own_keys import AFTER_HEAL
+from sunder.timeline.operations import kind_of_request
 from sunder.workloads.pass_through import PassThrough
 
 RECOVERY_NS_MIN = 2_500_000_000

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from sunder.checkers.dynamo.lost_writes import lacks_writes
-from sunder.checkers.verdict import Undecidable
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
 from sunder.harness.core.rounds.late_operations import RECOVERY_NS_MIN, perform_every_kind
@@ -15,7 +14,7 @@ from sunder.harness.core.spec.guarantees import Checks, compares_replicas
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
 from sunder.history.cluster_state import EXITED
 from sunder.history.excerpt import Excerpt
-from sunder.history.history import History
+from sunder.history.history import History, Undecidable
 from sunder.history.journal import read_journal
 from sunder.workloads.pass_through import PassThrough
 

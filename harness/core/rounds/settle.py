@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from functools import cache
 
 from sunder.checkers.dynamo.lost_writes import lacks_writes
-from sunder.checkers.verdict import Undecidable
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.keys import OLDER_KEYS, can_retire
 from sunder.harness.core.participant import Participant
@@ -33,6 +32,7 @@ from sunder.harness.core.spec.guarantees import compares_replicas
 from sunder.harness.core.spec.parts import Replication, Tolerance
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import SECOND
+from sunder.history.history import Undecidable
 from sunder.history.journal import read_journal
 from sunder.nemeses.fault import Evidence
 

@@ -15,13 +15,11 @@ import msgspec
 from sunder.checkers.guarantees import guarantee_of
 from sunder.checkers.health.errors import OF_CLIENT, describe_error
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.operations import identify_client
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
     Checker,
     Proof,
-    Undecidable,
     Verdict,
     and_more,
     anomaly,
@@ -59,8 +57,9 @@ from sunder.harness.plugins.api.serial import Comparison, Failure, Seen, Specifi
 from sunder.harness.plugins.api.variation import MISSING, RELATIVE, Leaf, Raised, list_scalars, name_field
 from sunder.history import plural
 from sunder.history.errors import classify_text
-from sunder.history.history import History, Operation
+from sunder.history.history import History, Operation, Undecidable
 from sunder.history.op import Header, Process
+from sunder.timeline.operations import identify_client
 
 NAMES_MAX, FIELDS_MAX, EXCERPT_MAX = 6, 3, 60
 

@@ -9,11 +9,11 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.episodes import timeline_of
 from sunder.checkers.health.faults import faults_without_effect
-from sunder.checkers.health.steps import find_injection
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.steps import find_injection
 from sunder.workloads.set import KEY
 
 SECOND_NS = 1_000_000_000

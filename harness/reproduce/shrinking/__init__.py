@@ -23,12 +23,12 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.health.episodes import timeline_of
 from sunder.harness.common import progress, screen
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import DATABASES, fitting
 from sunder.harness.config.settings import Settings
+from sunder.harness.explain.needs import Needs
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import AnomalyKey, Result
@@ -42,10 +42,10 @@ from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder, shrunk_runs
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.report.why.needs import Needs
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.history.plural import count
 from sunder.nemeses.schedule import Schedule
+from sunder.timeline.episodes import timeline_of
 
 PINNING_SHARE, PINNING_ATTEMPTS_MIN = 0.2, 5
 """The share of the time that is reserved for pinning. If fewer attempts than this fit into it, the passes get it instead."""

@@ -11,7 +11,6 @@ from itertools import pairwise, product
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.formation import serving
 from sunder.checkers.verdict import LOST, Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
 from sunder.harness.core.spec.parts import Replication
@@ -24,6 +23,7 @@ from sunder.nemeses import pacing
 from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, is_instant, undo
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.nemeses.target import LEADER, nodes_in, resolve_targets
+from sunder.timeline.formation import serving
 
 SINGLE_FAULTS_MAX = 3
 """How many faults to try alone."""

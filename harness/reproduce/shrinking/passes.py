@@ -15,7 +15,6 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.operations import READS
 from sunder.checkers.registry import find_checker
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import list_choices
@@ -37,6 +36,7 @@ from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.history import plural
 from sunder.nemeses.fault import FAULTS
 from sunder.nemeses.schedule import Schedule
+from sunder.timeline.operations import READS
 
 GAIN_MIN = 10
 """A guess is worth an attempt only if it removes at least this many events."""

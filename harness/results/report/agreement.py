@@ -4,11 +4,11 @@ import math
 import statistics
 
 from sunder.checkers.health.agreement import Agreement, Bounds
+from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.figures import UNMEASURED
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
-from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 EXACT_SECONDS = 0.01

@@ -41,8 +41,8 @@ def list_clues(result: Result) -> list[str]:
     """Returns the clues to the worst anomaly, the most telling first."""
     if not (result.anomalies and result.history.harness_events):
         return []
-    from sunder.harness.results.report.run_data import RunData
-    from sunder.harness.results.report.why import decisive
+    from sunder.harness.explain import decisive
+    from sunder.harness.explain.run.run_data import RunData
 
     folder, (worst, *others) = result.folder, result.anomalies
     events, polls = (

@@ -9,24 +9,23 @@ from msgspec.structs import replace
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.common.wording import cut, duration, join_items, mapping, plain
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
+from sunder.harness.explain import explanation
+from sunder.harness.explain.case import list_lines
+from sunder.harness.explain.explanation import Evidence
+from sunder.harness.explain.focus import Step
+from sunder.harness.explain.life.following import follow_siblings
+from sunder.harness.explain.run import client_operations, fault_spans, selection
+from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result, order_checks
 from sunder.harness.judging.summary import Fact
 from sunder.harness.results.environment import describe_revision
 from sunder.harness.results.figures import describe_figures
-from sunder.harness.results.next_steps import Step
-from sunder.harness.results.report import (
-    agreement,
-    client_operations,
-    costs,
-    glossary,
-    progress,
-    sections,
-    selection,
-)
-from sunder.harness.results.report.charts import fault_spans, metrics, nodes
+from sunder.harness.results.report import agreement, costs, glossary, progress, sections, why
+from sunder.harness.results.report.charts import life_diagram, metrics, nodes
 from sunder.harness.results.report.facts import DATA, list_details, list_main
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
@@ -40,14 +39,6 @@ from sunder.harness.results.report.parts import (
     titled_section,
     top_bar,
 )
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import explanation
-from sunder.harness.results.report.why import section as why
-from sunder.harness.results.report.why.case import list_lines
-from sunder.harness.results.report.why.explanation import Evidence
-from sunder.harness.results.report.why.life import drawing
-from sunder.harness.results.report.why.life.following import follow_siblings
-from sunder.harness.results.wording import cut, duration, join_items, mapping, plain
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
 from sunder.history.plural import count
@@ -303,7 +294,7 @@ def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> li
 def _siblings(history: History) -> Markup:
     life = follow_siblings(history)
     lead = "The reply with the most siblings, and the last write that replaced some of them, if any did."
-    return titled_section("Siblings", lead, drawing.draw(life)) if life else Markup()
+    return titled_section("Siblings", lead, life_diagram.draw(life)) if life else Markup()
 
 
 def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) -> Markup:

@@ -3,10 +3,10 @@
 from collections.abc import Mapping, Sequence
 
 from sunder.checkers.health.digests import Catchup
+from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.report.charts.bars import LEFT, RIGHT, WIDTH
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading, picture
-from sunder.harness.results.wording import format_seconds
 
 TOP, SWIMLANE, GAP = 24, 36, 10
 """Where the first member's swimlane begins, the height of a swimlane, and the space between two."""

@@ -14,11 +14,14 @@ from sunder.checkers.obligations import Obligation, Status
 from sunder.checkers.verdict import Anomaly, Verdict, and_more
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText, client_name
 from sunder.harness.common import yaml_text
+from sunder.harness.common.wording import cut, duration, seconds
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line, Logs
-from sunder.harness.results.report.charts import cycle_diagram, fault_spans, fault_text, witness_diagram
-from sunder.harness.results.report.charts.fault_spans import FaultSpan
+from sunder.harness.explain.run import fault_spans, fault_text
+from sunder.harness.explain.run.fault_spans import FaultSpan
+from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.results.report.charts import cycle_diagram, witness_diagram
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
     all_printable,
@@ -29,8 +32,6 @@ from sunder.harness.results.report.parts import (
     table,
     titled_section,
 )
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.wording import cut, duration, seconds
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
 from sunder.history.plural import count

@@ -6,7 +6,6 @@ from functools import partial
 
 import msgspec
 
-from sunder.checkers.health.steps import UNCONFIRMED
 from sunder.checkers.health.stops import KILLED_LATE
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently, from_each
@@ -33,6 +32,7 @@ from sunder.nemeses.fault import Action, Evidence, Quiesce, Settle, spares_proce
 from sunder.nemeses.harm import WHOLE_DISK
 from sunder.nemeses.process import Kill, NewAddress, Pause, PowerLoss, ProcessFault, Restart, Resume, Stop
 from sunder.nemeses.target import nodes_in
+from sunder.timeline.steps import UNCONFIRMED
 
 FRESH_S = 0.1
 """Before a fault, sunder probes all processes for exits. It skips this if the last probe ended less than this time ago."""

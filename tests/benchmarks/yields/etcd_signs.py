@@ -8,11 +8,11 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from sunder.checkers.health.maintenance import group_attempts
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.results.run_folder import read_run
 from sunder.history.history import History
 from sunder.history.journal import read_journal
+from sunder.timeline.maintenance import group_attempts
 
 
 def list_signs(folder: Path) -> Iterator[str]:

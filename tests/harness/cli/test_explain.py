@@ -13,9 +13,9 @@ from case_folders import copy_case
 from commands import printed, python, refused
 
 from sunder.harness.cli.main import call
+from sunder.harness.explain.needs import Needs
 from sunder.harness.reproduce import experiments
 from sunder.harness.results import run_folder
-from sunder.harness.results.report.why.needs import Needs
 from sunder.history.op import Header
 from sunder.history.text import parse
 

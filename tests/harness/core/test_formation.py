@@ -14,7 +14,7 @@ from timed_histories import call, ending, probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.health.formation import Formation, Formed
+from sunder.checkers.health.formation import Formation
 from sunder.checkers.verdict import Proof
 from sunder.harness.common import exits
 from sunder.harness.common.errors import UsageError
@@ -22,6 +22,7 @@ from sunder.harness.config.registry import database_of
 from sunder.harness.core.cluster import formation
 from sunder.history.history import History
 from sunder.history.op import PROBE, Header, Op
+from sunder.timeline.formation import Formed
 
 NODES = ("n1", "n2", "n3")
 

@@ -28,7 +28,6 @@ import pytest
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.health.formation import connections_of
 from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.spec.running_world import Summary
 from sunder.harness.judging import run_files
@@ -39,6 +38,7 @@ from sunder.harness.worlds.nodes.pool.pool import open_pool
 from sunder.history.alarms import Processes
 from sunder.history.journal import read_journal
 from sunder.nemeses.schedule import Schedule, TimedOp
+from sunder.timeline.formation import connections_of
 from sunder.workloads import WORKLOADS, canaries
 
 CALLS_MAX = 3_000

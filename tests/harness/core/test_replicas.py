@@ -11,11 +11,11 @@ from test_rounds import DigestClient, run
 
 import sunder
 from sunder.checkers.health.agreement import Agreement, read_agreement
-from sunder.checkers.observations import find_primaries, stage
 from sunder.harness.core.participants.audits import Audits
 from sunder.harness.core.spec import live_judging
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE, is_auditor
+from sunder.timeline.observations import find_primaries, stage
 from sunder.workloads import WORKLOADS
 
 HEALED_MS = 1_500

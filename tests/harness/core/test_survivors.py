@@ -8,8 +8,6 @@ from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.health.formation import Formed
-from sunder.checkers.observations import SILENCE
 from sunder.harness.core.cluster.canaries import Canary
 from sunder.harness.core.nemesis.survivors import Survivors
 from sunder.history.generator import Ask
@@ -18,6 +16,8 @@ from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
 from sunder.nemeses.fault import Evidence, FillDisk, MendDisk, Restart
 from sunder.nemeses.harm import Harm
+from sunder.timeline.formation import Formed
+from sunder.timeline.observations import SILENCE
 
 N1, N2 = ("n1",), ("n2",)
 PROVED, FORMED = Evidence(True, "", 0, 0), Formed(standbys=("n2",), silent={"n3": "timeout"})

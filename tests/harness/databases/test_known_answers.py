@@ -9,11 +9,11 @@ import pytest
 from containers import node_image
 from ssh_hosts import Hosts
 
-from sunder.checkers.health.steps import evidence
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging.result import Result
+from sunder.timeline.steps import evidence
 
 # Some drivers use deprecated functions, or leave connections open.
 pytestmark = [pytest.mark.nightly, pytest.mark.docker, pytest.mark.filterwarnings("ignore")]

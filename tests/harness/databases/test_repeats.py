@@ -5,7 +5,6 @@ from pathlib import Path
 import pytest
 
 import sunder
-from sunder.checkers.health.steps import evidence
 from sunder.harness.cli.commands.first_difference import compare
 from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
@@ -13,6 +12,7 @@ from sunder.harness.reproduce.determinism import digest
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import run_in_folder
 from sunder.lockstep import TRACE
+from sunder.timeline.steps import evidence
 
 pytestmark = [pytest.mark.nightly, pytest.mark.filterwarnings("ignore")]  # those of drivers
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.explain.stacks import Frame, Moment, Thread, summarize
 from sunder.harness.reproduce import backtraces, debuggers
-from sunder.harness.results.report.why.stacks import Frame, Moment, Thread, summarize
 from sunder.lockstep import Program, ThreadIds
 
 

@@ -19,12 +19,12 @@ from sunder.harness.campaign.render.page.links import link_jobs, locate_report
 from sunder.harness.campaign.small_runs import TEST
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.wording import join_items
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, labelled, more, titled_section
-from sunder.harness.results.wording import join_items
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.plural import count

@@ -14,10 +14,10 @@ from sunder.harness.campaign.render.page import self_test
 from sunder.harness.campaign.render.page.bugs import link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
+from sunder.harness.common.wording import join_items
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, icon, labelled
-from sunder.harness.results.wording import join_items
 from sunder.history.plural import count
 
 RESUME = "run the same command with `--resume`"

@@ -10,10 +10,10 @@ from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
 from sunder.harness.campaign.records import Convergence, Totals
 from sunder.harness.campaign.render.page.links import link_job
 from sunder.harness.campaign.triage import Longest, Summary
+from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.figures import UNMEASURED, describe_excused, describe_judged
 from sunder.harness.results.report.markup import Content, Markup, el
 from sunder.harness.results.report.parts import format_message, icon
-from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 LOST, SIBLINGS = "Lost writes", "Unresolved siblings"

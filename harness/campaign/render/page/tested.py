@@ -16,6 +16,7 @@ from sunder.harness.campaign.records import Outcome
 from sunder.harness.campaign.render.page.functions import render_unreached
 from sunder.harness.campaign.render.page.links import link_job, locate_report
 from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
+from sunder.harness.common.wording import format_seconds
 from sunder.harness.reproduce.determinism import SAME
 from sunder.harness.results import run_folder
 from sunder.harness.results.next_steps import next_commands
@@ -23,7 +24,6 @@ from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar, draw_bars
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import format_message, heading, labelled, more, table
-from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40

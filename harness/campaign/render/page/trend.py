@@ -12,11 +12,11 @@ from sunder.harness.campaign.render.page.links import file_of, format_time, name
 from sunder.harness.campaign.render.page.measures import DOWNTIME, LOST, SIBLINGS, format_longest, read_counts
 from sunder.harness.campaign.render.page.tested import CHART_WIDTH, describe_counts, draw_chart, fold
 from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
+from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import titled_section
-from sunder.harness.results.wording import format_seconds
 from sunder.history.plural import count
 
 RECENT, CAMPAIGNS_MAX = 30, 366

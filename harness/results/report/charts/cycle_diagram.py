@@ -9,9 +9,9 @@ from collections.abc import Mapping
 
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.common.wording import cut
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import picture
-from sunder.harness.results.wording import cut
 from sunder.history.history import Operation
 
 DEPENDENCIES = ("ww", "wr", "rw")

@@ -15,11 +15,11 @@ import numpy as np
 from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import EDGE_MEANING, FormatIds, client_name, result_text
-from sunder.harness.results.report.charts import fault_text
-from sunder.harness.results.report.charts.fault_spans import FAMILIES, FaultSpan
+from sunder.harness.common.wording import cut, plain, seconds, until
+from sunder.harness.explain.run import fault_text
+from sunder.harness.explain.run.fault_spans import FAMILIES, FaultSpan
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import picture
-from sunder.harness.results.wording import cut, plain, seconds, until
 from sunder.history import plural
 from sunder.history.history import NEVER, Operation
 from sunder.history.op import NEMESIS, PROBE

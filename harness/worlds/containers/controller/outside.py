@@ -46,7 +46,7 @@ from sunder.harness.worlds.packed_test import pack
 
 PROGRAM = "sunder.harness.worlds.containers.controller.inside"
 
-PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "workloads")
+PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "timeline", "workloads")
 
 SOCKET = LOCAL.removeprefix("unix://")
 

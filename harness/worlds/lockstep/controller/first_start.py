@@ -4,7 +4,6 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 
-from sunder.checkers.health.steps import INJECTION
 from sunder.harness.core.cluster.formation import UNFORMED_SECONDS
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.nodes.mechanisms.failpoints import MECHANISM
@@ -17,6 +16,7 @@ from sunder.nemeses.fault import Action, Evidence, tag_of
 from sunder.nemeses.first_start import FirstStartFault, PowerLossInFirstStart
 from sunder.nemeses.process import Kill, PowerLoss
 from sunder.nemeses.schedule import LOOKAHEAD
+from sunder.timeline.steps import INJECTION
 
 
 async def await_moment(node: RunningNode, fault: FirstStartFault) -> str:

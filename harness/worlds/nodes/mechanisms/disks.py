@@ -10,7 +10,6 @@ from itertools import count
 
 import msgspec
 
-from sunder.checkers.health.steps import UNCONFIRMED
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.disks import DiskFaults
@@ -24,6 +23,7 @@ from sunder.machine.disk.requests import DiskAnswer, DiskRequest
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.process import PowerLoss
+from sunder.timeline.steps import UNCONFIRMED
 
 WITH_FUSE = {
     "power": "SIGKILL, then a FUSE file system drops or tears a random subset of the unsynced writes",

@@ -10,7 +10,6 @@ from dataclasses import asdict, replace
 
 import msgspec
 
-from sunder.checkers.health.steps import CANDIDATES, INJECTION, UNCONFIRMED
 from sunder.checkers.health.stops import KILLED_LATE, OVERDUE
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
@@ -37,6 +36,7 @@ from sunder.nemeses.failpoint import (
     describe_place,
 )
 from sunder.nemeses.fault import Evidence
+from sunder.timeline.steps import CANDIDATES, INJECTION, UNCONFIRMED
 
 MECHANISM = "ptrace holds one thread at a breakpoint or at a system call"
 REMEDY = "Faults at failpoints need x86-64, Linux 5.3, python3 and the right to use ptrace: remove `failpoint` from the faults."

@@ -23,12 +23,12 @@ from sunder.checkers import graphs
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
+from sunder.harness.explain import explanation
+from sunder.harness.explain.life.picture import Life
+from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import explanation
-from sunder.harness.results.report.why.life.picture import Life
 from sunder.harness.worlds.simulator.runtime import SimRuntime
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history import capture

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from sunder.harness.cli.main import call
-from sunder.harness.results.report.charts import fault_spans
+from sunder.harness.explain.run import fault_spans
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header, Op
 

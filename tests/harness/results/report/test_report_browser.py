@@ -15,10 +15,10 @@ from contrast import faint_texts
 
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
+from sunder.harness.explain.explanation import Evidence
+from sunder.harness.explain.focus import Step
 from sunder.harness.judging.result import Result
-from sunder.harness.results.next_steps import Step
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.why.explanation import Evidence
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 from sunder.history.text import parse

@@ -16,11 +16,11 @@ import sample_runs
 from sunder.checkers.verdict import Anomaly, Edge
 from sunder.checkers.witness.explanation import EDGE_MEANING, WitnessText
 from sunder.harness.core.logs import log_lines
-from sunder.harness.results.report import client_operations
-from sunder.harness.results.report.charts import fault_spans, witness_diagram
+from sunder.harness.explain.run import client_operations, fault_spans
+from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.results.report.charts import witness_diagram
 from sunder.harness.results.report.page import render
 from sunder.harness.results.report.parts import asset
-from sunder.harness.results.report.run_data import RunData
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
 from sunder.history.text import parse

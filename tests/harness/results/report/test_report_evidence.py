@@ -8,8 +8,8 @@ import msgspec
 import pytest
 
 from sunder.checkers.health.faults import faults_not_injected
+from sunder.harness.explain.run import fault_spans
 from sunder.harness.results.report import sections
-from sunder.harness.results.report.charts import fault_spans
 from sunder.history.op import Header
 from sunder.history.text import parse
 from sunder.nemeses.fault import DISRUPTIONS

@@ -10,12 +10,12 @@ from commands import python
 from replica_truth import check_bug
 
 from sunder.checkers.running import check_all
+from sunder.harness.explain import explanation
+from sunder.harness.explain.case import Case
+from sunder.harness.explain.explanation import Evidence
+from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import explanation
-from sunder.harness.results.report.why.case import Case
-from sunder.harness.results.report.why.explanation import Evidence
 from sunder.history.capture import Event
 from sunder.history.history import History
 from sunder.history.op import Header

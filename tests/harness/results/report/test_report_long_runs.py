@@ -13,8 +13,8 @@ from virtual_world import VirtualWorld
 
 from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
+from sunder.harness.explain.run import selection
 from sunder.harness.results import run_folder
-from sunder.harness.results.report import selection
 from sunder.harness.results.report.charts import metrics
 
 HOUR = 3_600

@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 import sample_runs
 
-from sunder.harness.results.report import client_operations
-from sunder.harness.results.report.client_operations import ClientOperations, Named
+from sunder.harness.explain.run import client_operations
+from sunder.harness.explain.run.client_operations import ClientOperations, Named
 
 
 def read(named: Named) -> list[object]:

@@ -20,18 +20,17 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.configuration import screen_settings
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
+from sunder.harness.explain import explanation, unusual
+from sunder.harness.explain.explanation import Evidence, Explanation
+from sunder.harness.explain.needs import NeededFault, Needs
+from sunder.harness.explain.payloads import describe
+from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.explain.stacks import Frame, Moment, Thread, summarize
+from sunder.harness.explain.story import Row
 from sunder.harness.judging import run_files
-from sunder.harness.results import unusual
 from sunder.harness.results.next_steps import next_commands
 from sunder.harness.results.recording import read_evidence
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.run_data import RunData
-from sunder.harness.results.report.why import explanation
-from sunder.harness.results.report.why.explanation import Evidence, Explanation
-from sunder.harness.results.report.why.needs import NeededFault, Needs
-from sunder.harness.results.report.why.payloads import describe
-from sunder.harness.results.report.why.stacks import Frame, Moment, Thread, summarize
-from sunder.harness.results.report.why.story import Row
 from sunder.harness.results.run_folder import SavedRun
 from sunder.history import capture as captures
 from sunder.history.capture import EVENT_BYTES, Capture, Event

@@ -9,7 +9,6 @@ from commands import python
 from msgspec.structs import replace
 
 import sunder
-from sunder.checkers.health.steps import seen_after
 from sunder.harness.campaign import workarounds
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
@@ -18,6 +17,7 @@ from sunder.harness.judging.histories import check_file
 from sunder.harness.judging.run_files import find_history
 from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.history.journal import read_journal
+from sunder.timeline.steps import seen_after
 
 RUN = "run --client tiny_store.py --world lockstep --nodes 1 --concurrency 2 --keys 2 --seed 1 --time 0.3s --recovery-time 1s"
 

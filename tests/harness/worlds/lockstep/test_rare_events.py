@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from commands import python
 
-from sunder.checkers.health.steps import seen_after
 from sunder.harness.common import exits
 from sunder.history import capture
 from sunder.history.history import History
 from sunder.history.journal import read_journal
+from sunder.timeline.steps import seen_after
 
 pytestmark = pytest.mark.slow
 

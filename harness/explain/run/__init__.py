@@ -1,0 +1,1 @@
+"""Reads a run once, for its explanation and its report: the operations of clients, and the faults."""

@@ -1,0 +1,368 @@
+"""Finds the faults of a run: when each one began and ended, which nodes it hit, and whether it had an effect."""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect
+from sunder.harness.common.wording import cut, duration, integer, mapping, plain, seconds
+from sunder.harness.explain.run.fault_text import describe_fault, read_fault
+from sunder.history.history import NEVER, History, Operation
+from sunder.history.op import NEMESIS, Op
+from sunder.nemeses.fault import (
+    FAMILY,
+    FAMILY_OF,
+    FAULTS,
+    REPLACED,
+    Disruption,
+    is_instant,
+)
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.heals import links_still_cut
+from sunder.timeline.steps import find_injection
+
+FAMILIES = (
+    "partition",
+    "kill",
+    "power",
+    "pause",
+    "clock",
+    "network",
+    "disk",
+    "membership",
+    "custom",
+    "other",
+)
+"""The fault families, in the order in which charts show them. Unknown faults belong to `other`."""
+
+LABEL_MAX = 60
+
+_FAMILY_WORDS = {
+    "partition": r"partition|isolat|split|bridge|halves|majorit|cut off|grudge|^heal$",
+    "pause": r"pause|resume|hammer|sigstop|freeze",
+    "kill": r"kill|crash|restart|reboot|terminate",
+    "clock": r"clock|skew|bump|strobe|drift|time",
+    "network": r"packet|slow|flaky|latency|delay|loss|network|net\b",
+    "disk": r"disk|file|corrupt|bitflip|truncate|fsync|wipe",
+    "membership": r"member|join|leave|grow|shrink|(add|remove)-node",
+}
+"""The words that other tools use for each fault family, in names and values."""
+
+_ENDS = re.compile(
+    r"(stop|end|heal|reset|resume|restart|recover|restore|mend|repair|unpause|fast|reconnect)\b"
+)
+_BEGINS = re.compile(r"(start|begin|inject)\b-?")
+_HARMLESS = re.compile(r"(check|read|log|phase|snapshot|noop|info)\b")
+"""Matches names of operations that inject no fault, such as `check` and `log`."""
+
+
+class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
+    """One fault of a run. `start` and `end` are history lines.
+
+    If the fault never ended, `end` is NEVER and `healed_ns` is None.
+    """
+
+    family: str
+    fault: str
+    label: str
+    effects: dict[str, str] = {}
+    line: int = -1
+    """The history line of its request."""
+    start: int
+    end: int
+    requested_ns: int
+    start_ns: int
+    verified_ns: int | None = None
+    healed_ns: int | None
+    earlier_ns: dict[str, int] = {}
+    """The nodes on which the fault ended before `healed_ns`, each with this time."""
+    verified: bool = False
+    instant: bool = False
+    """Whether the fault lasted only a moment, so that it needs no heal."""
+    mechanism: str = ""
+    before: Any = None
+    after: Any = None
+    hits: int | None = None
+    """The number of packets, messages or writes that the fault affected. None if they were not counted."""
+    error: str | None = None
+    """The reason why the fault could not be injected."""
+    doubt: str = ""
+    """The reason why the fault may have had no effect, if it is known."""
+    still_cut: tuple[str, ...] = ()
+    """The links that were still cut after the partition was healed."""
+    foreign: tuple[int, ...] = ()
+    """If another tool recorded the fault: the history lines of its beginning and its end."""
+
+    @property
+    def injected(self) -> bool:
+        return self.error is None
+
+    def find_end_ns(self, node: str) -> int | None:
+        """Returns when the fault ended on one node. None if it never did."""
+        return self.earlier_ns.get(node, self.healed_ns)
+
+
+def read_faults(history: History, operations: Sequence[Operation]) -> list[FaultSpan]:
+    """Returns all faults, in the order in which they were requested."""
+    if history.header.world == "foreign":
+        return _of_another_tool(
+            [e for e in history.harness_events if e.process == NEMESIS and e.type == "info"]
+        )
+    faults = [o for o in operations if o.process == NEMESIS]
+    doubts = faults_without_effect(history) if faults else {}
+    harmless = {tag for tag, fault in FAULTS.items() if not issubclass(fault, Disruption)}
+    return [_span(history, o, doubts) for o in faults if o.f not in harmless]
+
+
+def during(faults: Sequence[FaultSpan], proof: Sequence[Operation], heal: int) -> list[FaultSpan]:
+    """Returns the faults that were active between the first and the last operation of a proof.
+
+    `heal` is the history line at which all faults were healed. If the proof has operations after this line, returns all
+    faults that were active between the first operation of the proof and this line, because each may be the cause.
+    """
+    before = [o for o in proof if o.index < heal]
+    if not before:
+        return []
+    end = heal if len(before) < len(proof) else max((o.complete or o.invoke).index for o in before)
+    return [f for f in faults if f.injected and f.start <= end and f.end >= before[0].index]
+
+
+def _of_another_tool(events: Sequence[Op]) -> list[FaultSpan]:
+    """Finds the faults among the nemesis operations that another tool recorded.
+
+    Jepsen records each operation as two events with the same name. Names differ from test to test, so this function
+    recognises the usual words, such as `start-partition` and `stop-partition`.
+    """
+    steps: list[list[Op]] = []
+    for event in events:
+        if steps and steps[-1][0].f == event.f and len(steps[-1]) == 1:
+            steps[-1].append(event)
+        else:
+            steps.append([event])
+    found: list[FaultSpan] = []
+    for step in steps:
+        first, last, lines = step[0], step[-1], tuple(e.index for e in step)
+        if _HARMLESS.match(first.f):
+            continue
+        family = _family_of([first.f, *(str(e.value).lower() for e in step)])
+        ended = [i for i, fault in enumerate(found) if fault.end == NEVER and _ends(first.f, family, fault)]
+        for i in ended:
+            foreign = (*found[i].foreign, *lines)
+            found[i] = msgspec.structs.replace(found[i], end=last.index, healed_ns=last.time, foreign=foreign)
+        if ended or (first.f != "stop" and _ENDS.match(first.f)):
+            continue
+        name = _BEGINS.sub("", first.f) or ("fault" if family == "other" else family)
+        target = "" if first.value is None else f" {plain(first.value, LABEL_MAX)}"
+        span = FaultSpan(
+            family=family,
+            fault=first.f,
+            label=cut(f"{name}{target}", LABEL_MAX),
+            start=first.index,
+            end=NEVER,
+            requested_ns=first.time,
+            start_ns=last.time,
+            healed_ns=None,
+            after=None if last is first else {"reported": last.value},
+            doubt="recorded by another tool, without probes",
+            foreign=lines,
+        )
+        found.append(span)
+    return found
+
+
+def _family_of(texts: Sequence[str]) -> str:
+    """Returns the fault family of the first text that names one."""
+    found = (family for text in texts for family, words in _FAMILY_WORDS.items() if re.search(words, text))
+    return next(found, "other")
+
+
+def _ends(f: str, family: str, fault: FaultSpan) -> bool:
+    """Returns whether the operation `f` ended a fault.
+
+    Usually, `start` begins a fault and `stop` ends it. But if a fault stopped the database, `start` restarts the
+    database and ends the fault.
+    """
+    if f == "start":
+        return fault.fault in ("kill", "stop")
+    if f == "stop":
+        return fault.fault == "start"
+    return _ENDS.match(f) is not None and (_family_of([f]) == "other" or family == fault.family)
+
+
+def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> FaultSpan:
+    known = FAMILY_OF.get(fault.f, "other")
+    family = FAMILY[known].color or known if known in FAMILY else known
+    evidence = mapping(fault.complete.value) if fault.complete is not None else {}
+    wanted = read_fault(fault)
+    effects, label = describe_fault(wanted, history.header.nodes) if wanted else ({}, fault.f)
+    if aim := fault.invoke.meta.get("aim"):
+        label = f"{label[:-1]}; aimed at {aim})" if label.endswith(")") else f"{label} (aimed at {aim})"
+    instant = wanted is not None and is_instant(wanted)
+    heal = timeline_of(history).find_heal(fault)
+    begun = find_injection(history, fault) or (fault.index, fault.invoke.time)
+    still_cut = tuple(links_still_cut(heal)) if heal is not None else ()
+    episodes = timeline_of(history).episodes_of(fault)
+    has_ended = still_cut or all(each.possible.end_ns < NEVER for each in episodes)
+    ended_by = fault if family == "other" or instant else heal if has_ended else None
+    end, healed_ns = (find_injection(history, ended_by) if ended_by is not None else None) or (NEVER, None)
+    claimed = evidence.get("verified") is True
+    verified = claimed and fault.index not in doubts
+    # `doubts` has the faults that were injected correctly, but had no effect.
+    doubt = "" if verified else doubts[fault.index] if claimed else _doubt(evidence)
+    if doubts.get(fault.index) == ONLY_KILLED:
+        doubt = ONLY_KILLED
+    if family == "membership":
+        end, healed_ns = _find_end_of_change(history, fault, refused=bool(doubt))
+    # A heal reports the hits of the fault that it ends. So does a newer fault that replaces a fault of the same family.
+    replaces = getattr(FAULTS.get(fault.f), "heal", None) in REPLACED and not instant
+    hits = None if replaces else evidence.get("fired")
+    if heal is not None and heal.complete is not None and hits is None:
+        hits = mapping(heal.complete.value).get("fired")
+    start, start_ns = (fault.index, fault.invoke.time) if family == "other" else begun
+    error = None
+    if fault.type == "fail" and fault.complete is not None:
+        error = fault.complete.error or "no reason was given"
+    return FaultSpan(
+        family=family,
+        fault=fault.f,
+        label=label,
+        effects=effects,
+        line=fault.index,
+        start=start,
+        end=end,
+        requested_ns=fault.invoke.time,
+        start_ns=start_ns,
+        verified_ns=integer(evidence.get("verified_ns")) if verified else None,
+        healed_ns=healed_ns,
+        earlier_ns={
+            str(each.subject): moment[1]
+            for each in episodes
+            if each.ended_by
+            and each.ended_by is not ended_by
+            and (moment := find_injection(history, each.ended_by))
+        },
+        verified=verified,
+        instant=instant,
+        mechanism=str(evidence.get("mechanism", "")),
+        before=evidence.get("before"),
+        after=evidence.get("after"),
+        hits=integer(hits),
+        error=error,
+        doubt=doubt,
+        still_cut=still_cut,
+    )
+
+
+def _doubt(evidence: Mapping[str, Any]) -> str:
+    after = mapping(evidence.get("after"))
+    if problem := after.get("problem"):
+        return str(problem)
+    if refused := after.get("refused"):
+        return f"refused: {refused}"
+    before = mapping(evidence.get("before"))
+    return "it changed nothing" if before and before == after else ""
+
+
+def _find_end_of_change(history: History, change: Operation, *, refused: bool) -> tuple[int, int | None]:
+    """Returns the history line and the time at which a membership change ended."""
+    if refused and change.complete is not None:
+        return change.complete.index, change.complete.time
+    for each in timeline_of(history).episodes_of(change):
+        if each.ended_by is not None:
+            return min(each.ended_by.end, len(history)), each.possible.end_ns
+    return NEVER, None
+
+
+TEXT_MAX = 220
+VALUE_MAX = 60
+
+_UNITS = {"_ns": 1, "_us": 1_000, "_ms": 1_000_000}
+_LINK_LABELS = {"carried": "working links", "lost": "cut links"}
+"""What a report calls the fields of `links.working_links`."""
+
+_ABOUT_THE_PROBE = frozenset({"within_ns", "looks_ns", "applied_us", "processes"})
+"""Fields that are ignored when two observations are compared. They describe the measurement, not the node."""
+
+
+def facts(fault: FaultSpan) -> dict[str, tuple[str, str]]:
+    """Returns the times at which a fault was requested, injected, verified and ended, and how often it had an effect.
+
+    Each value comes with an explanation, which may be empty. Values that do not apply are `—`.
+    """
+    found = {"Requested": (seconds(fault.requested_ns), "")}
+    if fault.error:
+        refused = {"Injected": ("—", ""), "Verified": ("not injected", fault.error)}
+        return {**found, **refused, "Ended": ("—", ""), "Hits": ("—", "")}
+    found["Injected"] = seconds(fault.start_ns), ""
+    later = 0 if fault.verified_ns is None else fault.verified_ns - fault.start_ns
+    change = difference(fault.before, fault.after, clocks=fault.family == "clock")
+    found["Verified"] = f"after {duration(later)}" if later > 0 else "at once", change
+    if not fault.verified:
+        found["Verified"] = "not verified", fault.doubt or change
+    found["Ended"] = "—", ""
+    if fault.healed_ns is not None and not fault.instant:
+        lasted = f"after {duration(fault.healed_ns - fault.start_ns)}"
+        if fault.still_cut:
+            lasted += f"; only partly healed: {', '.join(fault.still_cut)} still cut"
+        found["Ended"] = seconds(fault.healed_ns), lasted
+    elif not fault.instant and not (fault.family == "membership" and fault.doubt):
+        found["Ended"] = "never", ""
+    if earlier := [f"on {node} at {seconds(at_ns)}" for node, at_ns in fault.earlier_ns.items()]:
+        found["Ended"] = found["Ended"][0], "; ".join(filter(None, (found["Ended"][1], *earlier)))
+    return {**found, "Hits": ("—" if fault.hits is None else f"{fault.hits:,}", "")}
+
+
+def evidence_text(fault: FaultSpan) -> str:
+    """Describes one fault in a few lines."""
+    shown = [(name, value, why) for name, (value, why) in facts(fault).items() if value != "—"]
+    return "\n".join(f"{name}: {value}{', ' if why else ''}{why}" for name, value, why in shown)
+
+
+def difference(before: Any, after: Any, *, clocks: bool = False) -> str:
+    """Lists the differences between two observations.
+
+    Fields with the same change share one entry. If `clocks` is True, a number is in nanoseconds unless the name of its
+    field ends with another unit.
+
+    >>> difference({"n1>n2": "carries", "n2>n1": "carries"}, {"n1>n2": "cut", "n2>n1": "cut"})
+    'n1>n2, n2>n1: carries → cut'
+    >>> difference({"n1": {"process": "running", "unsynced": 3}}, {"n1": {"process": "dead", "unsynced": 0}})
+    'n1 process: running → dead; n1 unsynced: 3 → 0'
+    >>> difference({"n1": {"offset_ns": 0, "within_ns": 7}}, {"n1": {"offset_ns": -2_000_000_000, "within_ns": 9}})
+    'n1 offset: 0 → −2 s'
+    >>> difference({"carried": 6, "lost": []}, {"carried": 5, "lost": ["n1>n2"]})
+    'working links: 6 → 5; cut links: none → n1>n2'
+    """
+    old, new = _flat(mapping(before), clocks=clocks), _flat(mapping(after), clocks=clocks)
+    fields: dict[tuple[str, str], list[str]] = {}
+    for name, value in new.items():
+        if value != old.get(name):
+            fields.setdefault((old.get(name, ""), value), []).append(name)
+    changes = (
+        f"{', '.join(names)}: {was} → {now}" if was else f"{', '.join(names)}: {now}"
+        for (was, now), names in fields.items()
+    )
+    return cut("; ".join(changes), TEXT_MAX)
+
+
+def _flat(observed: Mapping[str, Any], above: str = "", *, clocks: bool) -> dict[str, str]:
+    """Flattens nested observations. The result has keys such as `n1 offset`."""
+    flat: dict[str, str] = {}
+    if "carried" in observed:
+        observed = {_LINK_LABELS.get(name, name): value for name, value in observed.items()}
+    for name, value in observed.items():
+        if name in _ABOUT_THE_PROBE:
+            continue
+        if inner := mapping(value):
+            flat |= _flat(inner, f"{above}{name} ", clocks=clocks)
+            continue
+        unit_ns = next((ns for suffix, ns in _UNITS.items() if name.endswith(suffix)), 1 if clocks else 0)
+        path = f"{above}{name.removesuffix('_ns').removesuffix('_us').removesuffix('_ms')}".replace("_", " ")
+        amount = integer(value)
+        if unit_ns and amount is not None:
+            flat[path] = f"{'+' if amount > 0 else '−'}{duration(abs(amount * unit_ns))}" if amount else "0"
+        else:
+            flat[path] = "none" if value in ([], (), {}, None) else plain(value, VALUE_MAX)
+    return flat
