@@ -1,6 +1,6 @@
 """Decides how a campaign searches for bugs.
 
-This page has the whole policy, and decision 125 has the evidence for each rule.
+This page has the whole policy, and docs/decisions/search-rules.md has the evidence for each rule.
 
 A job (harness/config/variation.py)
     The seed chooses the sizes and the options. Each job has the five fault families of CORE, maintenance, and a few other

@@ -1,7 +1,7 @@
 """Remembers the latest changes of this node's records: when each came, and what brought it.
 
 The page `/admin/changes` shows them. It tells an operator how long a replica was behind, and what repaired it
-(docs/decisions/109). The changes stay in memory, so a restart forgets them.
+(docs/decisions/convergence-time.md). The changes stay in memory, so a restart forgets them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Eras let a node refuse messages that were sent before a tombstone was removed (docs/decisions/009).
+"""Eras let a node refuse messages that were sent before a tombstone was removed (docs/decisions/tombstones.md).
 
 Without eras, a delayed write could bring a deleted key back after the tombstone was removed.
 

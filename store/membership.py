@@ -14,7 +14,7 @@ one phase apart, and neighbouring phases are compatible:
 
 There is no leader. Any node can begin the next phase once it sees that all members are done. If two changes start at
 once, the one with the larger version wins. The other one is abandoned in its first phase.
-docs/decisions/008-membership.md has the reasons.
+docs/decisions/membership.md has the reasons.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 A primary replica asks *all* nodes to enter a new era of the token range (store/eras.py) and sends them its old
 tombstones. Every node checks three conditions for each tombstone: the node has no other version of the key, no hint for
 the key, and no open request for the key. If all nodes confirm this, the tombstone is removed everywhere. From then on,
-messages from earlier eras are refused. If any node does not answer, nothing is removed. docs/decisions/009 has the
+messages from earlier eras are refused. If any node does not answer, nothing is removed. docs/decisions/tombstones.md has the
 proof.
 """
 

@@ -6,7 +6,7 @@ list, with each node once. The first N nodes are its *primary replicas*; the oth
 when a primary replica is down.
 
 The *assignment* names the owner of each range. Together with the members, it forms a `State`. The state changes in
-several phases, and each phase has a new epoch (store/membership.py, docs/decisions/008-membership.md).
+several phases, and each phase has a new epoch (store/membership.py, docs/decisions/membership.md).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The models of a file system. They differ in what survives a power loss although the program has not synced it.
 
-A name is a directory entry. Creating, renaming or deleting a file changes names. Decision 015 (docs/decisions/) has the
+A name is a directory entry. Creating, renaming or deleting a file changes names. docs/decisions/power-loss.md has the
 source of each rule.
 """
 

@@ -29,7 +29,7 @@ PAGES = [
     *sorted(set(ROOT.glob("docs/*/*.md")) - set(ROOT.glob("docs/decisions/*"))),
 ]
 
-DECISIONS = sorted(ROOT.glob("docs/decisions/[0-9]*.md"))
+DECISIONS = sorted(ROOT.glob("docs/decisions/*.md"))
 
 TUTORIAL = ROOT / "docs/start/tutorial.md"
 """test_tutorial.py runs this page."""

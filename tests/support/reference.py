@@ -129,7 +129,7 @@ def constants() -> str:
 
 def decisions() -> str:
     """Returns a Markdown list of the design decisions."""
-    pages = sorted((top() / "docs" / "decisions").glob("[0-9]*.md"))
+    pages = sorted(page for page in (top() / "docs" / "decisions").glob("*.md") if page.stem != "README")
     titles = (page.read_text("utf-8").splitlines()[0].removeprefix("# ") for page in pages)
     return "\n".join(f"* [{title}]({page.name})" for title, page in zip(titles, pages, strict=True))
 

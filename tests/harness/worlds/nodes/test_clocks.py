@@ -204,7 +204,7 @@ def test_a_restarted_node_keeps_its_wrong_clock(tmp_path: Path) -> None:
         assert await off_hours(world) == 1
         await world.inject(Kill(("n1",)))
         assert (await world.inject(Restart(("n1",)))).verified
-        # A new process sees the true time for a moment (decision 014).
+        # A new process sees the true time for a moment (docs/decisions/unmodified-programs.md).
         async with asyncio.timeout(60):
             while await off_hours(world) != 1:
                 await asyncio.sleep(0.1)

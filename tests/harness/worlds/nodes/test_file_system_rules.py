@@ -27,7 +27,7 @@ class WorstLuck(Draws):
 
 @pytest.mark.parametrize("row", TABLE.read_text().splitlines()[1:], ids=lambda row: row.split(" | ")[0])
 def test_the_models_lose_what_real_file_systems_have_lost(row: str) -> None:
-    """The last column lists the known differences. Decision 015 has their reasons."""
+    """The last column lists the known differences. docs/decisions/power-loss.md has their reasons."""
     scene, *columns, known = row.split(" | ")
     ext4, xfs, btrfs = ({*each.split()} - {"-"} for each in columns)
     expected: dict[FileSystemName, set[str]] = {"ext4": ext4, "linux": ext4 | xfs | btrfs}

@@ -17,7 +17,7 @@ from sunder.machine.disk.file_systems import RULES, FileSystemName
 from sunder.machine.disk.journal import Draws
 
 KNOWN_DIFFERENCES = Path(__file__).with_name("real_differences.txt").read_text().splitlines()
-"""The scenes whose real state the model cannot reach. Decision 015 has the reasons."""
+"""The scenes whose real state the model cannot reach. docs/decisions/power-loss.md has the reasons."""
 
 PARTS = [
     pytest.param(slice(100), id="first"),
