@@ -197,7 +197,7 @@ MEASURE = (
                 "bench_from_outside.py",
                 *(
                     f"bench_yield.py {YIELD} {each}"
-                    for each in ("canaries", "sabotage", "mistakes", "zookeeper")
+                    for each in ("tripwires", "sabotage", "mistakes", "zookeeper")
                 ),
             ),
             *(

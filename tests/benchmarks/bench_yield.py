@@ -5,7 +5,7 @@
 
 The instruments:
 
-    canaries    The correct Raft store notes where each of 19 mistakes would have mattered. This is the most precise
+    tripwires   The correct Raft store notes where each of 19 mistakes would have mattered. This is the most precise
                 one, but it is blind to the checkers, to maintenance and to membership.
     sabotage    Syncs of the correct Raft store return too early. This measures only durability.
     mistakes    The Raft store has one of the patches in raft/. The subject `none` has none, and must never be red.
@@ -30,7 +30,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from yields import canaries, etcd, known_bugs
+from yields import etcd, known_bugs, tripwires
 from yields.campaigns import Campaign, Results, Subject, run_all
 from yields.checkouts import EARLY_SYNC, LEDGER, TOP, Edit, copy_checkout
 
@@ -42,7 +42,7 @@ class Instrument(NamedTuple):
 
 
 INSTRUMENTS = {
-    "canaries": Instrument(canaries.SUBJECTS, canaries.report, LEDGER),
+    "tripwires": Instrument(tripwires.SUBJECTS, tripwires.report, LEDGER),
     "sabotage": Instrument(known_bugs.SABOTAGE, known_bugs.report, EARLY_SYNC),
     "mistakes": Instrument(known_bugs.MISTAKES, known_bugs.report),
     "etcd": Instrument(etcd.SUBJECTS, etcd.report),

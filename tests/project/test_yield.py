@@ -7,11 +7,11 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from yields.canaries import CANARIES, count_hits, read_samples
 from yields.checkouts import ALWAYS, EARLY_SYNC, LEDGER, RAFT, TOP, apply_edit
 from yields.cpu import find_own_cgroup, start_counted
 from yields.intervals import Sample, compare_finds, compare_yields, compute_yield
 from yields.known_bugs import PATCHES
+from yields.tripwires import TRIPWIRES, count_hits, read_samples
 
 # n1 leads, and commits an entry with n2 alone.
 COMMITTED = """\
@@ -37,7 +37,7 @@ def lose_power(at_us: int, *, then_votes: int) -> str:
     [(5000, 3, {"follower-acks-early": 1}), (50_000, 3, {}), (5000, 1, {})],
     ids=["the entry would be lost", "the late sync was in time", "a voter still has the entry"],
 )
-def test_a_canary_is_hit_only_if_its_mistake_would_have_mattered(
+def test_a_tripwire_is_hit_only_if_its_mistake_would_have_mattered(
     at_us: int, voter: int, hits: dict[str, int]
 ) -> None:
     assert count_hits((COMMITTED + lose_power(at_us, then_votes=voter)).splitlines()) == hits
@@ -56,7 +56,7 @@ def test_a_trial_before_a_job_does_not_hide_its_hits(tmp_path: Path) -> None:
     assert [*read_samples(tmp_path, {"1-7": 1.0, "2-7": 3.0}, 20)] == [Sample(20, {"follower-acks-early": 1})]
 
 
-def test_a_rare_canary_counts_as_much_as_a_frequent_one() -> None:
+def test_a_rare_tripwire_counts_as_much_as_a_frequent_one() -> None:
     def measure(**hits: int) -> float:
         return compute_yield([Sample(60, hits)], ["rare", "frequent"])
 
@@ -103,7 +103,7 @@ def test_the_edits_fit_this_checkout() -> None:
         compile(text, name, "exec")
 
 
-def test_the_patches_fit_the_raft_store_and_each_canary_has_a_real_mistake() -> None:
-    assert {*CANARIES} <= {*PATCHES}
-    for patch in (RAFT / "canaries.patch", *PATCHES.values()):
+def test_the_patches_fit_the_raft_store_and_each_tripwire_has_a_real_mistake() -> None:
+    assert {*TRIPWIRES} <= {*PATCHES}
+    for patch in (RAFT / "tripwires.patch", *PATCHES.values()):
         subprocess.run(["patch", "--silent", "--dry-run", "-p1", "-i", patch], cwd=RAFT, check=True)

@@ -11,7 +11,7 @@ TAIL = 0.05
 """The probability on each side of an interval."""
 
 RATE_FLOOR = 0.25
-"""Is added to the hits per CPU minute of each canary, so that a silent one does not make the yield zero."""
+"""Is added to the hits per CPU minute of each tripwire, so that a silent one does not make the yield zero."""
 
 RESAMPLES = 1000
 
@@ -29,16 +29,16 @@ class Ratio(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """What one job has cost, and how often it has hit each canary."""
+    """What one job has cost, and how often it has hit each tripwire."""
 
     cpu_seconds: float
     hits: Mapping[str, int]
 
 
-def compute_yield(jobs: Sequence[Sample], canaries: Sequence[str]) -> float:
-    """Returns the geometric mean of the canaries' hits per CPU minute, so that rare ones count as much as frequent ones."""
+def compute_yield(jobs: Sequence[Sample], tripwires: Sequence[str]) -> float:
+    """Returns the geometric mean of the tripwires' hits per CPU minute, so that rare ones count as much as frequent ones."""
     minutes, hits = sum(each.cpu_seconds for each in jobs) / 60, sum_hits(jobs)
-    return geometric_mean(hits[each] / minutes + RATE_FLOOR for each in canaries)
+    return geometric_mean(hits[each] / minutes + RATE_FLOOR for each in tripwires)
 
 
 def sum_hits(jobs: Sequence[Sample]) -> Counter[str]:
@@ -48,15 +48,15 @@ def sum_hits(jobs: Sequence[Sample]) -> Counter[str]:
     return hits
 
 
-def compare_yields(base: Sequence[Sample], head: Sequence[Sample], canaries: Sequence[str]) -> Ratio:
+def compare_yields(base: Sequence[Sample], head: Sequence[Sample], tripwires: Sequence[str]) -> Ratio:
     """Returns the yield of `head` over that of `base`. Resamples whole jobs, because the hits of one job come in clusters."""
     random = Random(0)
 
     def estimate_error(jobs: Sequence[Sample]) -> float:
-        logs = (log(compute_yield(random.choices(jobs, k=len(jobs)), canaries)) for _ in range(RESAMPLES))
+        logs = (log(compute_yield(random.choices(jobs, k=len(jobs)), tripwires)) for _ in range(RESAMPLES))
         return stdev(logs) * sqrt(len(jobs) / (len(jobs) - 1))
 
-    value = compute_yield(head, canaries) / compute_yield(base, canaries)
+    value = compute_yield(head, tripwires) / compute_yield(base, tripwires)
     if (fewest := min(len(base), len(head))) < JOBS_MIN:
         return Ratio(value, 0, inf)
     z = NormalDist().inv_cdf(1 - TAIL)

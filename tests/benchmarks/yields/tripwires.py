@@ -1,10 +1,10 @@
 """Reads the ledgers of the correct Raft store, and counts where each of its known mistakes would have mattered.
 
-A canary follows the state that a build with the mistake would have. It is *hit* if that build would have lost a committed
+A tripwire follows the state that a build with the mistake would have. It is *hit* if that build would have lost a committed
 entry, answered a stale read, had two leaders in a term, or crashed. So one run measures all mistakes. The idea is from
-Magma, a benchmark for fuzzers. Canaries do not know whether a client would have seen the harm.
+the canaries of Magma, a benchmark for fuzzers. Tripwires do not know whether a client would have seen the harm.
 
-raft/canaries.patch and `checkouts.LEDGER` write the lines. A *tip* is the index and the term of a log's last entry.
+raft/tripwires.patch and `checkouts.LEDGER` write the lines. A *tip* is the index and the term of a log's last entry.
 """
 
 from collections import Counter, defaultdict
@@ -36,15 +36,15 @@ COMMITS = {
     "blind-commit": "commit-beyond-match",
 }
 ELECTIONS = ("vote-by-length", "vote-not-saved", "late-vote-counts", "voter-expects-entry")
-CANARIES = (*DURABILITY, *READS, *COMMITS.values(), *ELECTIONS, "no-truncation", "replaced-write-acked")
+TRIPWIRES = (*DURABILITY, *READS, *COMMITS.values(), *ELECTIONS, "no-truncation", "replaced-write-acked")
 
 LATE_SYNC_US = 10_000
 """How long `follower-acks-early` delays its sync."""
 
 SUBJECTS = (
     Subject(
-        name="canaries",
-        prepare=lambda folder: build_raft(RAFT / "canaries.patch", folder),
+        name="tripwires",
+        prepare=lambda folder: build_raft(RAFT / "tripwires.patch", folder),
         cpu_seconds=300,
         campaigns=4,
         variables={"LEDGER": LEDGERS},
@@ -106,12 +106,12 @@ class Node:
             self.losses[mistake] = Loss(kept, self.tip, self.term)
 
 
-class Canaries:
+class Tripwires:
     """Follows one run."""
 
     def __init__(self) -> None:
         self.hits = set[tuple[str, int]]()
-        """Each canary counts once for each leader, so that a long outage is not many hits."""
+        """Each tripwire counts once for each leader, so that a long outage is not many hits."""
         self._majority = 0
         self._nodes = defaultdict[str, Node](Node)
         self._entries: dict[tuple[int, int], Entry] = {}
@@ -312,10 +312,10 @@ def _parse_word(word: str) -> Any:
 
 
 def count_hits(lines: Iterable[str]) -> Counter[str]:
-    canaries = Canaries()
+    tripwires = Tripwires()
     for line in lines:
-        canaries.feed(line)
-    return Counter(mistake for mistake, _ in canaries.hits)
+        tripwires.feed(line)
+    return Counter(mistake for mistake, _ in tripwires.hits)
 
 
 def read_samples(folder: Path, began: Mapping[str, float], cpu_seconds: float) -> Iterator[Sample]:
@@ -335,7 +335,7 @@ def read_samples(folder: Path, began: Mapping[str, float], cpu_seconds: float) -
 
 
 def report(results: Results) -> Iterator[str]:
-    """Yields the hits of each canary, and the yield of each side."""
+    """Yields the hits of each tripwire, and the yield of each side."""
     samples = {
         side.name: [
             sample
@@ -349,16 +349,16 @@ def report(results: Results) -> Iterator[str]:
     hits = [sum_hits(each) for each in samples.values()]
     rows = {
         "hits": [*samples],
-        **{canary: [each[canary] for each in hits] for canary in CANARIES},
+        **{tripwire: [each[tripwire] for each in hits] for tripwire in TRIPWIRES},
         "all": [each.total() for each in hits],
         "runs": [len(each) for each in samples.values()],
         "CPU seconds": [round(sum(each.cpu_seconds for each in own)) for own in samples.values()],
-        "yield": [f"{compute_yield(each, CANARIES):.2f}" for each in samples.values()],
+        "yield": [f"{compute_yield(each, TRIPWIRES):.2f}" for each in samples.values()],
     }
     for title, cells in rows.items():
         yield f"{title:24}" + "".join(f"{each:>8}" for each in cells)
     if len(samples) == 2:
-        yield f"Yield of head over base: {compare_yields(samples['base'], samples['head'], CANARIES)}"
+        yield f"Yield of head over base: {compare_yields(samples['base'], samples['head'], TRIPWIRES)}"
     for side, campaigns in results.items():
         for job in (job for each in campaigns for job in each.jobs if job.verdict == "invalid"):
             yield f"The correct store was red on {side.name}, which may be a false alarm: {job.run}"
