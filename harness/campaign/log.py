@@ -6,10 +6,10 @@ import fcntl
 import os
 import sqlite3
 import zlib
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, Literal, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import notes
 from sunder.harness.campaign.job import Job
-from sunder.harness.campaign.migrations import migrate
+from sunder.harness.campaign.migrations import migrate_job, migrate_record
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
 from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_access
 from sunder.history.stored import without_gc
@@ -41,7 +41,10 @@ SELECT content FROM record WHERE rowid IN (
 ) ORDER BY rowid
 """
 
-_DECODER = msgspec.msgpack.Decoder(AnyRecord)
+VERSION = 2
+"""Each record and each job is saved with the version of its form. Version 1 goes through migrations.py."""
+
+_RECORD, _JOB = msgspec.msgpack.Decoder(AnyRecord), msgspec.msgpack.Decoder(Job)
 
 R = TypeVar("R", bound=Record)
 
@@ -61,7 +64,7 @@ class Log:
         with _explaining(folder / FILE), without_gc():
             connection.executescript(SCHEMA)
             self.records: list[AnyRecord] = [
-                _DECODER.decode(migrate(zlib.decompress(row))) for (row,) in connection.execute(_READ)
+                _decode(zlib.decompress(row), _RECORD, migrate_record) for (row,) in connection.execute(_READ)
             ]
         self.campaign = max((each.campaign for each in self.records), default=0)
         """The number of the last campaign, or 0."""
@@ -87,7 +90,7 @@ class Log:
             record = self._drop_known(record)
             is_routine = record.verdict is Valid.VALID and not (record.lines or record.functions)
         self.records.append(record)
-        row = record.campaign, is_routine, zlib.compress(msgspec.msgpack.encode(record), 1)
+        row = record.campaign, is_routine, zlib.compress(_encode(record), 1)
         folders = {job.folder} if job else set[str]()
         self._unwritten |= folders
         with _explaining(self.folder / FILE), self._connection:
@@ -98,14 +101,12 @@ class Log:
     def begin(self, job: Job) -> None:
         """Remembers a job until its outcome is appended. Raises NotWritten."""
         with _explaining(self.folder / FILE), self._connection:
-            self._connection.execute(
-                "REPLACE INTO begun VALUES (?, ?)", (job.folder, msgspec.msgpack.encode(job))
-            )
+            self._connection.execute("REPLACE INTO begun VALUES (?, ?)", (job.folder, _encode(job)))
 
     def list_begun(self) -> list[Job]:
         with _explaining(self.folder / FILE):
             rows = self._connection.execute("SELECT run, job FROM begun")
-            return [msgspec.msgpack.decode(job, type=Job) for run, job in rows if run not in self._unwritten]
+            return [_decode(job, _JOB, migrate_job) for run, job in rows if run not in self._unwritten]
 
     def _drop_known(self, outcome: Outcome) -> Outcome:
         """Returns the outcome without the log lines, proofs and zero counts that this command has already logged for a valid job.
@@ -132,6 +133,22 @@ class Log:
             coverage={kind: drop_zeros(kind, counts) for kind, counts in outcome.coverage.items()},
             functions=outcome.functions and drop_zeros("function", outcome.functions),
         )
+
+
+class _Version(msgspec.Struct):
+    version: Literal[1, 2] = 1
+
+
+def _encode(value: AnyRecord | Job) -> bytes:
+    return msgspec.msgpack.encode({"version": VERSION, **msgspec.to_builtins(value)})
+
+
+def _decode(
+    content: bytes, decoder: msgspec.msgpack.Decoder[Any], migrate: Callable[[dict[str, Any]], dict[str, Any]]
+) -> Any:
+    if msgspec.msgpack.decode(content, type=_Version).version == VERSION:
+        return decoder.decode(content)
+    return msgspec.convert(migrate(msgspec.msgpack.decode(content, type=dict[str, Any])), decoder.type)
 
 
 @contextmanager

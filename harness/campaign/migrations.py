@@ -1,22 +1,26 @@
-"""Reads the records that earlier releases have written to the log of a campaign."""
+"""Converts what earlier releases have written to the log of a campaign. All values are plain JSON, apart from dates."""
 
 import re
 from statistics import median
 from typing import Any
 
-import msgspec
-
 from sunder.checkers.verdict import Valid
 
-_TALLY = msgspec.msgpack.encode("tally")
 _MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
 
 
-def migrate(content: bytes) -> bytes:
-    """Returns an encoded record in today's form. Raises msgspec.DecodeError if it is damaged."""
-    if _TALLY not in content:
-        return content
-    record = msgspec.msgpack.decode(content, type=dict[str, Any])
+def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
+    """Returns a record of version 1 in today's form. Its `type` is the name of its class in records.py."""
+    _convert_tallies(record)
+    return record
+
+
+def migrate_job(job: dict[str, Any]) -> dict[str, Any]:
+    """Returns a begun job of version 1 in today's form."""
+    return job
+
+
+def _convert_tallies(record: dict[str, Any]) -> None:
     if tally := record.pop("tally", None):
         record |= _convert_counts(tally, is_judged=record.get("verdict") == Valid.VALID)
         record["catchups"] = _list_catchups(tally)
@@ -31,7 +35,6 @@ def migrate(content: bytes) -> bytes:
                 "longest_seconds": max(times),
                 "never": catchups.count(None),
             }
-    return msgspec.msgpack.encode(record)
 
 
 def _convert_counts(tally: dict[str, int], *, is_judged: bool) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """Identifies the attempts to repeat a failure. The id of an attempt decides its random choices, on every build."""
 
-from typing import Literal, assert_never, get_args
+from typing import Literal, get_args
 
 import msgspec
 
@@ -71,38 +71,3 @@ def list_variations(count: int) -> list[Variation]:
 def list_new_runs(count: int) -> list[Variation]:
     """Returns the new runs among the first `count` variations."""
     return [each for each in list_variations(count) if each.is_new_run]
-
-
-# Outside a process, an id is one integer. Saved attempts and `sunder fixed --json` have it, and so do the messages to a
-# worker, which may run an older commit of sunder.
-
-_BRANCHES_MAX = 1_000
-
-
-def encode_id(attempt: AttemptId) -> int:
-    """
-    >>> [encode_id(each) for each in (ORIGINAL, NewSeed(3), Variation(3), Branch(3, 0), Branch(3, 500))]
-    [0, 3, -3, 1003, 501003]
-    """
-    match attempt:
-        case OriginalSeed():
-            return 0
-        case NewSeed(number):
-            return number
-        case Variation(number):
-            return -number
-        case Branch(number, pinned_ms):
-            return _BRANCHES_MAX * (pinned_ms + 1) + number
-        case _:
-            assert_never(attempt)
-
-
-def decode_id(code: int) -> AttemptId:
-    """
-    >>> [decode_id(each) for each in (0, 3, -3, 501003)]
-    [OriginalSeed(), NewSeed(number=3), Variation(number=3), Branch(number=3, pinned_ms=500)]
-    """
-    if code <= 0:
-        return Variation(-code) if code else ORIGINAL
-    thousands, number = divmod(code, _BRANCHES_MAX)
-    return Branch(number, thousands - 1) if thousands else NewSeed(number)

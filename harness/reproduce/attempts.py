@@ -27,12 +27,11 @@ from sunder.harness.reproduce.attempt_ids import (
     NewSeed,
     OriginalSeed,
     Variation,
-    decode_id,
-    encode_id,
 )
 from sunder.harness.reproduce.changes import find_common_ns
 from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
+from sunder.harness.reproduce.migrations import migrate_attempt, pack_id
 from sunder.harness.reproduce.other_failures import OtherFailures, save_attempt
 from sunder.harness.results import run_folder
 from sunder.history.generator import MS
@@ -74,7 +73,7 @@ class Attempt(msgspec.Struct, frozen=True):
     common_ns: int = 0
     """For the original seed in a world with pins: how long its timing was the same as that of the failing run."""
     messages: tuple[str, ...] = ()
-    """The message of each of its failures. Attempts that an earlier release has saved have none."""
+    """The message of each of its failures."""
     operations: int = 0
     """If it has failures: how many operations of its clients have succeeded. Another bug may have cut it short."""
 
@@ -92,17 +91,9 @@ class Attempt(msgspec.Struct, frozen=True):
         return ": ".join(filter(None, (str(self.id), self.outcome, short(" ".join(self.message.split())))))
 
 
-def encode_attempt(attempt: Attempt) -> dict[str, Any]:
-    """Returns an attempt as JSON values, for a file or another process."""
-    fields = msgspec.to_builtins(attempt)
-    del fields["id"]
-    return {"number": encode_id(attempt.id), **fields}
-
-
-def decode_attempt(fields: Mapping[str, Any]) -> Attempt:
-    """Reads the result of `encode_attempt`. Raises msgspec.ValidationError if it is damaged."""
-    attempt_id = decode_id(msgspec.convert(fields.get("number"), int))
-    return msgspec.convert({**fields, "id": msgspec.to_builtins(attempt_id)}, Attempt)
+def decode_attempt(fields: dict[str, Any]) -> Attempt:
+    """Reads an attempt of any release from plain JSON. Raises msgspec.ValidationError if it is damaged."""
+    return msgspec.convert(migrate_attempt(fields), Attempt)
 
 
 class Original(msgspec.Struct, frozen=True):
@@ -233,13 +224,14 @@ class Maker(msgspec.Struct, frozen=True):
 
 
 class Repeat(Task, frozen=True, kw_only=True):
-    """Makes one attempt to repeat a failure of the run in `folder`. Answers with `encode_attempt`."""
+    """Makes one attempt to repeat a failure of the run in `folder`. Its answer is for `decode_attempt`."""
 
     answer = dict[str, Any]
 
     failure: Failure
-    number: int
-    """The result of `encode_id`."""
+    id: AttemptId
+    number: int = 0
+    """Only older commits of sunder read this, in the search for a guilty commit of the built-in store."""
     own: dict[str, str]
     """The settings that only the user may choose, such as hosts, as text."""
     known: frozenset[str] = frozenset()
@@ -252,15 +244,15 @@ class Repeat(Task, frozen=True, kw_only=True):
         return with_control + START_ATTEMPTS * find_world(s.world).attempt_seconds
 
     def __str__(self) -> str:
-        return str(decode_id(self.number))
+        return str(self.id)
 
     def run(self) -> dict[str, Any]:
         maker = _prepare(self.folder, self.failure, tuple(self.own.items()))
-        attempt, result = maker.make(decode_id(self.number))
+        attempt, result = maker.make(self.id)
         known = {*self.known, *(each.symptom for each in maker.original.failures)}
         others = OtherFailures(Path(self.folder), known)
         folder = attempt.folder or others.keep(result, maker.runner.replay.settings)
-        return encode_attempt(replace(attempt, folder=folder))
+        return msgspec.to_builtins(replace(attempt, folder=folder))
 
 
 @lru_cache(maxsize=1)
@@ -305,7 +297,8 @@ class Repeater(msgspec.Struct, frozen=True):
                 settings=settings,
                 folder=folder,
                 failure=self.failure,
-                number=encode_id(each),
+                id=each,
+                number=pack_id(each),
                 own=dict(own),
                 known=frozenset(known),
             )
@@ -319,4 +312,4 @@ class Repeater(msgspec.Struct, frozen=True):
                         self.notice(self.run / attempt.folder, name)
                     yield attempt
                 elif answer.cause != "stopped":
-                    yield Attempt(decode_id(task.number), "error", answer.message)
+                    yield Attempt(task.id, "error", answer.message)

@@ -42,7 +42,6 @@ def replay_in_test(
     variations: int = COUNT,
     ignore: Collection[str] = (),
     scheduling: int = 1,
-    inputs: object = None,
     **own: Any,
 ) -> Result:
     """Replays a shrunk schedule with its own seed and new ones, and searches around it. Returns the first failure, or a pass.
@@ -56,7 +55,7 @@ def replay_in_test(
 
     `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
     schedule, such as `compose`. Paths are relative to the working directory.
-    The test warns if it passes with another `scheduling` than that of its failure. Only older tests pass `inputs`, which is ignored.
+    The test warns if it passes with another `scheduling` than that of its failure.
     """
     load_all()
     kind = find_world(world)

@@ -34,7 +34,7 @@ from sunder.harness.reproduce.attempt_ids import (
     list_new_seeds,
     list_variations,
 )
-from sunder.harness.reproduce.attempts import RED, Attempt, Outcome, decode_attempt, encode_attempt
+from sunder.harness.reproduce.attempts import RED, Attempt, Outcome, decode_attempt
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.results import environment
 from sunder.history import limits
@@ -268,7 +268,7 @@ class Series:
     def _save(self, attempt: Attempt) -> None:
         if self.run is None:
             return
-        line = _Line(self.name, self.key, encode_attempt(attempt), _make_stamp(self.run, self.world))
+        line = _Line(self.name, self.key, msgspec.to_builtins(attempt), _make_stamp(self.run, self.world))
         # In a folder from a stranger, the file may be a link or a pipe.
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:

@@ -34,9 +34,8 @@ from sunder.harness.reproduce.attempt_ids import (
     ORIGINAL,
     AttemptId,
     Variation,
-    encode_id,
 )
-from sunder.harness.reproduce.attempts import Attempt, Original, Repeater, encode_attempt
+from sunder.harness.reproduce.attempts import Attempt, Original, Repeater
 from sunder.harness.reproduce.changes import check_scheduling, note_sabotage
 from sunder.harness.reproduce.comparison import Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
@@ -225,11 +224,7 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
     asked, others = comparison.others.asked, comparison.others.list_all()
     if as_json:
         said = {"answer": answer.word, "message": answer.reason, "next": answer.step, "certainty": certainty}
-        runs = {
-            "before": _describe(old),
-            "after": _describe(new),
-            "variations": [*map(encode_attempt, varied)],
-        }
+        runs = {"before": _describe(old), "after": _describe(new), "variations": varied}
         screen.json(said | {"failure": asked.fingerprint, "others": others} | runs)
         return
     screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
@@ -267,8 +262,9 @@ def _print_other(other: Other) -> None:
 def _describe(each: Series) -> dict[str, Any]:
     rate = each.rate()
     counts = {"times": rate.times, "failed": rate.matched, "void": rate.void, "interval": rate.interval}
-    ids = sorted((one for one in each.attempts if not isinstance(one, Variation)), key=encode_id)
-    return {"build": each.name, **counts, "attempts": [encode_attempt(each.attempts[one]) for one in ids]}
+    repeats = [one for one in each.attempts.values() if not isinstance(one.id, Variation)]
+    repeats.sort(key=lambda one: structs.astuple(one.id)[::-1])
+    return {"build": each.name, **counts, "attempts": repeats}
 
 
 def _find_repository(command: str) -> Repository:

@@ -16,7 +16,7 @@ from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCo
 from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.harness.campaign import log
 from sunder.harness.campaign.job import Job
-from sunder.harness.campaign.migrations import migrate
+from sunder.harness.campaign.migrations import migrate_record
 from sunder.harness.campaign.records import Outcome, Reported
 from sunder.harness.campaign.render import exports, page, text
 from sunder.harness.campaign.triage import triage
@@ -146,8 +146,4 @@ def test_an_old_job_keeps_the_times_of_its_members():
     old = msgspec.to_builtins(green()) | {
         "tally": {"members within 0.5 s": 2, "members without agreement": 1}
     }
-    assert msgspec.msgpack.decode(migrate(msgspec.msgpack.encode(old)), type=Outcome).catchups == (
-        0.5,
-        0.5,
-        None,
-    )
+    assert msgspec.convert(migrate_record(old), Outcome).catchups == (0.5, 0.5, None)

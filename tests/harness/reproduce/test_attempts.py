@@ -288,6 +288,8 @@ def test_an_attempt_proves_nothing_about_a_broken_guarantee_that_it_has_not_judg
 def test_an_attempt_has_time_for_its_run_and_a_control_with_their_recovery() -> None:
     def allow(seconds: float, recovery_seconds: float) -> float:
         settings = Settings(world="docker", time_seconds=seconds, recovery_time_seconds=recovery_seconds)
-        return Repeat(settings=settings, folder="", failure=Failure("", "", ""), number=1, own={}).seconds_max
+        return Repeat(
+            settings=settings, folder="", failure=Failure("", "", ""), id=NewSeed(1), own={}
+        ).seconds_max
 
     assert allow(10, 3) == 26 + START_ATTEMPTS * find_world("docker").attempt_seconds

@@ -27,8 +27,6 @@ from sunder.harness.reproduce.attempt_ids import (
     Branch,
     NewSeed,
     Variation,
-    decode_id,
-    encode_id,
     list_new_seeds,
 )
 from sunder.harness.reproduce.attempts import Attempt, Original, Outcome, Repeater
@@ -48,7 +46,7 @@ LETTERS: dict[str, Outcome] = {
 DIVERGED = Failure("dynamo", "convergence", "diverged")
 BUILDS = ("--before", "V=old", "--after", "V=new")
 
-Script = Callable[..., list[int]]
+Script = Callable[..., list[AttemptId]]
 
 
 @pytest.fixture(scope="module")
@@ -67,21 +65,22 @@ def run(failure: Path, tmp_path: Path) -> str:
 def play(letters: str, numbers: Sequence[AttemptId]) -> Generator[Attempt]:
     """The first letter is the outcome of the original seed. The others repeat. Those after a blank are for variations."""
     repeats, _, varied = letters.partition(" ")
-    for n in map(encode_id, numbers):
-        turns = (varied or ".") if n < 0 else repeats[1:] if n else repeats[0]
-        letter = turns[(abs(n) - 1) % len(turns)]
-        yield Attempt(decode_id(n), LETTERS[letter], f"reason {n}", (DIVERGED,) if letter in "MD" else ())
+    for each in numbers:
+        n = getattr(each, "number", 0)
+        turns = (varied or ".") if isinstance(each, Variation) else repeats[1:] if n else repeats[0]
+        letter = turns[(n - 1) % len(turns)]
+        yield Attempt(each, LETTERS[letter], f"reason {n}", (DIVERGED,) if letter in "MD" else ())
 
 
 @pytest.fixture
 def script(monkeypatch: pytest.MonkeyPatch) -> Script:
-    def set_outcomes(**builds: str) -> list[int]:
-        made: list[int] = []
+    def set_outcomes(**builds: str) -> list[AttemptId]:
+        made: list[AttemptId] = []
 
         def repeat(
             _: Repeater, build: Build, _own: object, numbers: Sequence[AttemptId]
         ) -> Generator[Attempt]:
-            made.extend(map(encode_id, numbers))
+            made.extend(numbers)
             return play(builds[build.variables.get("V", "new")], numbers)
 
         monkeypatch.setattr(Repeater, "repeat", repeat)
@@ -196,7 +195,7 @@ def test_the_answer_quotes_the_worst_failure_that_is_not_ignored(
 def test_the_builds_take_turns(run: str, script: Script) -> None:
     made = script(old="FF", new="..")
     ask(run, 0, *BUILDS, "--times", "40")
-    assert made[:2] == [0, 1] and made[: made.index(6)].count(5) == 2
+    assert made[:2] == [ORIGINAL, NewSeed(1)] and made[: made.index(NewSeed(6))].count(NewSeed(5)) == 2
 
 
 def test_the_budget_ends_the_build_of_a_project(run: str, tmp_path: Path) -> None:
@@ -234,7 +233,7 @@ def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, scri
     script(old="FF", new="...E.......")
     assert "attempt 3: error: reason 3" in printed(["fixed", run, *BUILDS]).err
     made = script(old="FF", new="..")
-    assert (ask(run, 0, *BUILDS, "--resume")["after"]["void"], made) == (0, [3])
+    assert (ask(run, 0, *BUILDS, "--resume")["after"]["void"], made) == (0, [NewSeed(3)])
     script(old="FF", new="FF")
     assert ask(run, 1, *BUILDS)["answer"] == "not fixed"
 

@@ -15,14 +15,13 @@ from sunder.harness.reproduce.attempt_ids import (
     Branch,
     NewSeed,
     Variation,
-    decode_id,
-    encode_id,
     list_new_seeds,
     list_variations,
 )
 from sunder.harness.reproduce.attempts import Attempt, Outcome
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
+from sunder.harness.reproduce.migrations import pack_id
 from sunder.harness.reproduce.old_failures import Others
 from sunder.harness.reproduce.series import (
     Series,
@@ -52,15 +51,14 @@ def build(seeds: str, varied: str = ".", original: str = ".", **fields: Any) -> 
     """Each letter is the outcome of an attempt, and the letters repeat. At `|`, the time is up."""
 
     def make(numbers: Sequence[AttemptId]) -> Generator[Attempt]:
-        for number in map(encode_id, numbers):
-            letters = varied if number < 0 else seeds if number else original
-            if "|" in letters[: abs(number) or 1]:
+        for one in numbers:
+            number = getattr(one, "number", 0)
+            letters = varied if isinstance(one, Variation) else seeds if number else original
+            if "|" in letters[: number or 1]:
                 return
-            outcome, failures = LETTERS[letter := letters[(abs(number) - 1) % len(letters)]]
+            outcome, failures = LETTERS[letter := letters[(number - 1) % len(letters)]]
             messages, operations = tuple(each.kind for each in failures), 10 if letter == "d" else 100
-            yield Attempt(
-                decode_id(number), outcome, "", failures, messages=messages, operations=operations, **fields
-            )
+            yield Attempt(one, outcome, "", failures, messages=messages, operations=operations, **fields)
 
     return Series("build", make)
 
@@ -152,7 +150,13 @@ def test_a_regression_test_makes_up_for_attempts_without_a_verdict(
 
 
 def test_a_regression_test_also_tries_twenty_seeds_without_its_pins() -> None:
-    assert [build("." * n + "F", pinned_ns=1).passes(Rate(5, 5)) for n in (1_019, 1_020)] == [False, True]
+    def fail_in(red: Branch) -> Series:
+        return Series(
+            "",
+            lambda ids: (Attempt(each, "failed" if each == red else "passed", pinned_ns=1) for each in ids),
+        )
+
+    assert [fail_in(Branch(n, 0)).passes(Rate(5, 5)) for n in (20, 21)] == [False, True]
 
 
 @pytest.mark.parametrize(
@@ -198,23 +202,23 @@ def test_new_runs_are_the_measure_if_the_schedule_fails_rarely_and_they_no_less(
 @pytest.mark.parametrize(
     ("seeds", "pinned_ms", "common_ms", "first"),
     [
-        ("F", 5, 5, 1),
-        ("F", 5, 4, 5_001),
-        ("F", 5, 0, 1_001),
-        ("FFF..", 0, 4, 1),
-        ("FF...", 0, 4, 5_001),
-        ("FF...", 0, 0, 1),
-        ("|", 0, 4, 1),
+        ("F", 5, 5, NewSeed(1)),
+        ("F", 5, 4, Branch(1, 4)),
+        ("F", 5, 0, Branch(1, 0)),
+        ("FFF..", 0, 4, NewSeed(1)),
+        ("FF...", 0, 4, Branch(1, 4)),
+        ("FF...", 0, 0, NewSeed(1)),
+        ("|", 0, 4, NewSeed(1)),
     ],
 )
 def test_two_builds_branch_off_where_they_part(
-    seeds: str, pinned_ms: int, common_ms: int, first: int
+    seeds: str, pinned_ms: int, common_ms: int, first: AttemptId
 ) -> None:
     new, old = build(".", common_ns=common_ms * MS), build(seeds, pinned_ns=pinned_ms * MS)
     for each in align(new, old):
         each.extend([NewSeed(1)])
-    last = max(new.attempts, key=encode_id)
-    assert last == decode_id(first) and (last == NewSeed(1) or last in old.attempts)
+    last = [*new.attempts][-1]
+    assert last == first and (last == NewSeed(1) or last in old.attempts)
 
 
 def test_an_attempt_with_only_ignored_bugs_has_no_verdict_unless_it_shows_the_failure() -> None:
@@ -250,12 +254,27 @@ def test_a_series_names_its_first_attempt_without_a_verdict() -> None:
         assert str(series) == f"build: {said}"
 
 
-def test_attempts_are_saved_and_read_in_the_format_of_earlier_releases(tmp_path: Path) -> None:
-    ids = [ORIGINAL, NewSeed(2), Variation(2), Branch(2, 500)]
+IDS = {0: ORIGINAL, 2: NewSeed(2), -2: Variation(2), 501_002: Branch(2, 500)}
+"""By the integers that 204e5984b has for them."""
+
+
+def test_saved_attempts_keep_their_ids(tmp_path: Path) -> None:
+    ids = [*IDS.values(), NewSeed(1_001), Branch(1_001, 0)]
     Series("", build(".").make, tmp_path).extend(ids)
-    saved = [json.loads(line)["attempt"] for line in (tmp_path / "attempts.jsonl").read_text().splitlines()]
-    assert [(each["number"], "id" in each) for each in saved] == [(n, False) for n in (0, 2, -2, 501_002)]
     assert [*read_series(tmp_path, "")[""].attempts] == ids
+
+
+def test_the_attempts_of_an_earlier_release_are_read(tmp_path: Path) -> None:
+    failures = [{"system": "dynamo", "checker": "cart", "kind": "lost"}]
+    old = ({"number": n, "outcome": "failed", "message": "gone", "failures": failures} for n in IDS)
+    lines = (json.dumps({"build": "old", "key": "", "attempt": each, "stamp": ""}) for each in old)
+    (tmp_path / "attempts.jsonl").write_text("\n".join(lines))
+    expected = {each: Attempt(each, "failed", "gone", (LOST,), messages=("gone",)) for each in IDS.values()}
+    assert read_series(tmp_path, "")[""].attempts == expected
+
+
+def test_an_older_commit_gets_the_integers_that_it_knows() -> None:
+    assert [*map(pack_id, IDS.values())] == [*IDS]
 
 
 def test_a_series_continues_its_own_attempts_and_the_oldest_failing_one_is_the_baseline(

@@ -1,0 +1,39 @@
+"""Converts the attempts of earlier releases. They come from a run folder, or from a worker that runs an older commit."""
+
+from typing import Any
+
+import msgspec
+
+from sunder.harness.reproduce.attempt_ids import ORIGINAL, AttemptId, Branch, NewSeed, Variation
+
+_BRANCHES_MAX = 1_000
+
+
+def migrate_attempt(attempt: dict[str, Any]) -> dict[str, Any]:
+    """Returns an attempt in today's form, as plain JSON. Raises msgspec.ValidationError if it is damaged."""
+    if "id" in attempt:
+        return attempt
+    attempt_id = _unpack_id(msgspec.convert(attempt.get("number"), int))
+    failures = msgspec.convert(attempt.get("failures", []), list[dict[str, Any]])
+    messages = attempt.get("messages") or [attempt.get("message", "")] * len(failures)
+    return attempt | {"id": msgspec.to_builtins(attempt_id), "failures": failures, "messages": messages}
+
+
+def _unpack_id(number: int) -> AttemptId:
+    if number <= 0:
+        return Variation(-number) if number else ORIGINAL
+    thousands, rest = divmod(number, _BRANCHES_MAX)
+    return Branch(rest, thousands - 1) if thousands else NewSeed(rest)
+
+
+def pack_id(attempt: AttemptId) -> int:
+    """Returns the integer by which older commits know an attempt."""
+    match attempt:
+        case NewSeed(number):
+            return number
+        case Variation(number):
+            return -number
+        case Branch(number, pinned_ms):
+            return _BRANCHES_MAX * (pinned_ms + 1) + number
+        case _:
+            return 0
