@@ -6,7 +6,7 @@ from typing import Literal, get_args
 import msgspec
 
 STARTING_CLUSTER = "the cluster had not formed yet"
-"""The cause of all exits before the run in older histories."""
+"""Stands for the cause of an exit before the run, if the history does not tell the next two apart."""
 
 PEERS_STARTING, PEERS_READY = EARLY = "the nodes were still starting", "the run had not begun yet"
 """Stand for the cause of an exit before the run. With the second, a server has exited after all nodes had answered."""
@@ -134,7 +134,7 @@ class Processes(msgspec.Struct, frozen=True):
     down: dict[str, str] = {}
     """The nodes that did not serve clients at the end of the run, with the reasons."""
     up: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
-    """What shows that each of the others was back. Missing in older histories, and if the run had no recovery."""
+    """What shows that each of the others was back. Missing if nobody has checked that, as in a run without a recovery."""
     children: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
     """For each node whose child processes were watched, how many have ended in an ordinary way."""
     gaps: tuple[Gap, ...] | msgspec.UnsetType = msgspec.UNSET

@@ -40,7 +40,7 @@ class Controls:
 
 
 def list_controls(history: History) -> dict[str, list[str]]:
-    """Returns the sensors that have passed a control, each with its nodes. Older histories have none."""
+    """Returns the sensors that have passed a control, each with its nodes."""
     found: dict[str, list[str]] = {}
     for op in history.select_observations(OBSERVATION):
         found.setdefault(str(op.value), []).extend(filter(None, [op.node]))

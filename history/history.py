@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import msgspec
 
-from sunder.history import compiled
+from sunder.history import compiled, migrations
+from sunder.history.concerns import CONCERN
 from sunder.history.errors import ErrorClass, classify_text
 from sunder.history.op import FIRST_START, MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
@@ -256,6 +257,9 @@ class History:
         found: dict[str, list[Operation]] = {}
         for o in self.observations:
             found.setdefault(o.f, []).append(o)
+        for o, concern in migrations.derive_concerns(self.harness_operations):
+            done = Op(PROBE, "ok", CONCERN, value=msgspec.to_builtins(concern), time=o.end_ns, index=o.end)
+            found.setdefault(CONCERN, []).append(Operation(o.invoke, done))
         return found
 
     @cached_property

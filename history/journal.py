@@ -15,7 +15,7 @@ from typing import BinaryIO
 
 import msgspec
 
-from sunder.history import compiled, plural
+from sunder.history import compiled, migrations, plural
 from sunder.history.blocks import GZIP, Blocks, compress
 from sunder.history.history import History, Malformed, match_events
 from sunder.history.limits import (
@@ -364,6 +364,8 @@ def decode_events(text: bytes, first: int) -> list[Op]:
             raise Malformed(
                 f"line {index + 2}: a key must be text or a number, not {type(op.key).__name__}; correct the line"
             )
+        if op.process == PROBE and (migrate := migrations.OBSERVATIONS.get(op.f)):
+            events[index - first] = migrate(op)
     return events
 
 

@@ -185,7 +185,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     windows: bool | msgspec.UnsetType = msgspec.UNSET
     """True if each generation of keys is judged alone (workloads/keys.py)."""
     keeps_books: bool | msgspec.UnsetType = msgspec.UNSET
-    """True if every failed operation must be accounted for. Older histories lack this, and keep their verdicts."""
+    """True if every failed operation must be accounted for. Every run sets it."""
     known_errors: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     """The user has said that errors with these words need no fault."""
 

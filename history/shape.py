@@ -111,7 +111,7 @@ _OBSERVED = {
     "member-digest": _event(dict[str, Scalar], _Observing),
     "repeated-work": _event(dict[str, Scalar], _Observing),
     "exchanged": _event(int, _Observing),
-    "homes": _event(dict[str, list[str]], _Observing),
+    "primaries": _event(dict[str, list[str]], _Observing),
     "quorums": _event(dict[str, int], _Observing),
     "absent": _event(dict[str, str], _Observing),
     "value-limit": _event(int, _Observing),

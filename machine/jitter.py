@@ -8,7 +8,7 @@ error.
 from sunder.machine.draws import Draws, table_of
 
 JITTER_DRAWS = "weather"
-"""The label from which the random numbers of jitter are derived. It keeps its old name, because another would change every run."""
+"""The label from which the random numbers of jitter are derived. Another label would change every run."""
 
 DOUBLINGS, PERMILLE_EACH = 7, 18
 """The distribution of the extra delays. About one delay in eight is not 0.

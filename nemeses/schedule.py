@@ -155,11 +155,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """The limit for large values in the original run. It decides which text stands for each number."""
     trial_problem: str = ""
     """The reason why the original run could not use larger values."""
-    trial_saw_damage: bool | msgspec.UnsetType = msgspec.UNSET
-    """Whether the reason in `trial_problem` is that a large value came back damaged.
-
-    It is saved only if true, so that older versions of sunder can read the file.
-    """
+    trial_saw_damage: bool = False
+    """Whether the reason in `trial_problem` is that a large value came back damaged."""
 
     @property
     def events(self) -> tuple[TimedOp | TimedFault, ...]:
@@ -231,7 +228,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             fails_fast=is_exact and healed == NEVER,
             value_bytes_max=read_value_limit(history),
             trial_problem=next((str(op.value) for op in history.select_observations(SHORT_VALUES)), ""),
-            trial_saw_damage=bool(describe_damaged_value(history)) or msgspec.UNSET,
+            trial_saw_damage=bool(describe_damaged_value(history)),
         )
 
 

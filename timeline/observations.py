@@ -61,7 +61,7 @@ def stage(history: History, name: str) -> Stage:
 
 def find_primaries(history: History) -> dict[Any, list[str]]:
     """Returns the primary replicas of each key, as last observed."""
-    seen = history.select_observations("homes")
+    seen = history.select_observations("primaries")
     return dict(seen[-1].value) if seen else {}
 
 

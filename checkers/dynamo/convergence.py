@@ -333,7 +333,7 @@ def _diverged_keys(
         node: frozenset(snapshot.meta.get("deleted") or ()) for node, snapshot in after.replicas.items()
     }
     pending = after.keys_with_hints
-    if not history.select_observations("homes"):
+    if not history.select_observations("primaries"):
         undecided.append("the primary replicas of the keys are unknown")
     elif not after.replicas:
         undecided.append(f"no node was observed {when}")

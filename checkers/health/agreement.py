@@ -12,18 +12,17 @@ which quiet times count beside those of the heals.
 Each time has two bounds: replicas still differed at the lower one, and agreed at the upper one. The harness records
 them as an observation `convergence`.
 
-`measure` reads the comparison at the end of the run, which begins with the phase `recovery`. Older histories have only
-this comparison. The built-in store reports a digest of each token range for it. For any other database, the harness
-reads every key through every node, and records the result as an observation `agreement`.
+`measure` reads the comparison at the end of the run, which begins with the phase `recovery`. The built-in store reports a
+digest of each token range for it. For any other database, the harness reads every key through every node, and records
+the result as an observation `agreement`.
 """
 
 import math
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Annotated, Any, Literal, cast
+from typing import Annotated, Any, Literal
 
 import msgspec
-from msgspec.structs import force_setattr
 
 from sunder.checkers.guarantees import ConvergenceGuarantee, guarantee_of
 from sunder.history import plural
@@ -48,15 +47,6 @@ Seconds = Annotated[float, msgspec.Meta(ge=0, lt=1e15)]
 Source = Literal["change log", "replica reads", "digests", "answers"]
 """How the replicas were observed, from the most exact way to the least. "answers" are ordinary reads through each node.
 They may repair the replicas, so they only show that the answers agree."""
-
-_UNSTATED = cast("Source", "")
-"""The source in older histories and results. It is derived when they are read."""
-
-
-def _derive_source(unit: Unit, *, is_quiet: bool) -> Source:
-    if not is_quiet:
-        return "change log"
-    return "digests" if unit == "token ranges" else "answers"
 
 
 class Last(msgspec.Struct, frozen=True):
@@ -95,11 +85,7 @@ class RoundTime(msgspec.Struct, frozen=True, kw_only=True):
     last: Last | None = None
     curve: Annotated[tuple[tuple[int, int], ...], msgspec.Meta(min_length=1)]
     """The number of keys or token ranges that differed at each time."""
-    source: Source = _UNSTATED
-
-    def __post_init__(self) -> None:
-        if self.source == _UNSTATED:
-            force_setattr(self, "source", _derive_source(self.unit, is_quiet=self.is_quiet))
+    source: Source
 
     @property
     def is_polled(self) -> bool:
@@ -123,7 +109,7 @@ class Bounds(msgspec.Struct, frozen=True, kw_only=True):
     Omits the parts that are unknown.
     """
     last: Last | None = None
-    source: Source = _UNSTATED
+    source: Source
 
 
 class Round(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,15 +154,8 @@ class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     """One entry for each heal that was not cut short. If `is_quiet`, one entry for each round."""
     cut_short: tuple[Bounds, ...] = ()
     """The heals after which the next fault came first. They have only a lower bound."""
-    source: Source = _UNSTATED
+    source: Source
     """How the slowest time was observed."""
-
-    def __post_init__(self) -> None:
-        if self.source == _UNSTATED:
-            force_setattr(self, "source", _derive_source(self.unit, is_quiet=self.is_quiet))
-        for bounds in (*self.rounds, *self.cut_short):
-            if bounds.source == _UNSTATED:
-                force_setattr(bounds, "source", self.source)
 
     @property
     def came_last(self) -> str:

@@ -4,15 +4,12 @@ A concern is something suspicious that no operation of a client shows, such as a
 code that sees it records a `Concern`, and says whether it proves a bug. No checker needs a condition for it.
 """
 
-from collections.abc import Iterator
-
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, mark_unmet
-from sunder.history.concerns import CONCERN, Concern, build_damage_concern
+from sunder.history.concerns import CONCERN, Concern
 from sunder.history.history import History, Operation
-from sunder.history.op import SHORT_VALUES, Header
+from sunder.history.op import Header
 from sunder.timeline.observations import read_observations
-from sunder.timeline.steps import UNCONFIRMED, seen_after
 
 
 class Concerns(Checker):
@@ -32,7 +29,7 @@ class Concerns(Checker):
 
     @classmethod
     def notices(cls, history: History) -> bool:
-        return bool(history.select_observations(CONCERN)) or any(_list_older_records(history))
+        return bool(history.select_observations(CONCERN))
 
     def check(self, history: History) -> Verdict:
         seen = list_concerns(history)
@@ -49,18 +46,7 @@ class Concerns(Checker):
 def list_concerns(history: History) -> list[tuple[Operation, Concern]]:
     """Returns the first concern of each obligation, with its record. One that proves a bug takes precedence."""
     first: dict[str, tuple[Operation, Concern]] = {}
-    seen = [*read_observations(history, CONCERN, Concern), *_list_older_records(history)]
+    seen = read_observations(history, CONCERN, Concern)
     for op, each in sorted(seen, key=lambda pair: not pair[1].is_bug):
         first.setdefault(each.obligation, (op, each))
     return [*first.values()]
-
-
-def _list_older_records(history: History) -> Iterator[tuple[Operation, Concern]]:
-    """Yields the concerns that older histories have in other records."""
-    for op in history.select_observations(SHORT_VALUES):
-        if op.meta.get("damaged"):
-            yield op, build_damage_concern(str(op.value))
-    for op in history.nemesis:
-        node, is_outside, _ = (text := str(seen_after(op).get(UNCONFIRMED))).partition(" writes to ")
-        if is_outside:
-            yield op, Concern("storage", node, text)

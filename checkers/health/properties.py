@@ -40,7 +40,7 @@ class Calls(msgspec.Struct, omit_defaults=True):
     """How the last call ended. `refused` stands for the exceptions in `definite`, and for nodes without a connection."""
     error: str = ""
     """Why the last call brought no answer."""
-    unreadable: list[tuple[int, str]] = msgspec.field(default_factory=list[tuple[int, str]], name="slips")
+    unreadable: list[tuple[int, str]] = []
     """The time and the text of each exception that the property's own code raised while it parsed a node's answer."""
 
 

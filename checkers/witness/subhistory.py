@@ -60,7 +60,7 @@ class Source:
     @cached_property
     def primaries(self) -> Operation | None:
         """Returns the last observation that names the primary replicas of the keys."""
-        return next(iter(self.history.select_observations("homes")[-1:]), None)
+        return next(iter(self.history.select_observations("primaries")[-1:]), None)
 
     def key(self, key: Any) -> Key:
         if key not in self._keys:

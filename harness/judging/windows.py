@@ -74,7 +74,7 @@ UNSETTLED_MAX = 3_000
 UNSAMPLED_EVENTS_MAX = 100_000
 """The health checkers read a history of up to this many events completely. For a longer one, they get a sample."""
 
-OF_DATA = frozenset({"replica", "hints", "homes", "quorums", "absent"})
+OF_DATA = frozenset({"replica", "hints", "primaries", "quorums", "absent"})
 """The observations after the heal that checkers of data use."""
 
 HARNESS = (NEMESIS, PROBE)
@@ -537,7 +537,7 @@ def _restrict(observations: Iterable[Op], keys: Collection[Any]) -> Iterator[Op]
     """Removes all other keys from the observations of nodes. Otherwise, their values would seem to come from nowhere."""
     for event in observations:
         value: Any = event.value
-        if event.f in ("replica", "homes") and type(value) is dict:
+        if event.f in ("replica", "primaries") and type(value) is dict:
             yield replace(event, value={key: value[key] for key in keys if key in value})
         elif event.f == "hints" and type(value) is list:
             hints = cast("list[Any]", value)

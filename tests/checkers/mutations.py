@@ -62,7 +62,7 @@ class Key:
         self.gets = [o for o in self.operations if o.f == "get" and o.type == "ok"]
         self.final = [o for o in self.gets if o.invoke.meta.get("final")]
         self.snapshots = [o for o in history.select_observations("replica") if o.value.get(key)]
-        self.primaries: list[str] = history.select_observations("homes")[-1].value.get(key, [])
+        self.primaries: list[str] = history.select_observations("primaries")[-1].value.get(key, [])
         deleted = [v for o in self.operations if o.f == "delete" and o.possible for v in context(o)]
         fleeting = [v for v, o in self.puts.items() if o.invoke.meta.get("ttl_seconds")]
         self.removable = self.below([*deleted, *fleeting])

@@ -107,7 +107,7 @@ def _hints(history: History, stage: str) -> dict[str | None, Operation]:
 
 
 def _primaries(history: History) -> dict[Any, list[str]]:
-    seen = history.select_observations("homes")
+    seen = history.select_observations("primaries")
     return seen[-1].value if seen else {}
 
 

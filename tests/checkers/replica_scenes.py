@@ -53,7 +53,7 @@ def probe(name: str, value: Any, node: str | None = None, **more: Any) -> Events
 
 
 def primaries(*nodes: str) -> Events:
-    return probe("homes", {"x": [*nodes]})
+    return probe("primaries", {"x": [*nodes]})
 
 
 def replica(node: str, *ids: int, stage: str = "quiet", **more: Any) -> Events:

@@ -3,7 +3,6 @@
 from itertools import pairwise, product
 from typing import Any
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 from replica_scenes import (
@@ -24,7 +23,7 @@ from replica_scenes import (
 )
 from timed_histories import ns, tell
 
-from sunder.checkers.health.agreement import Agreement, Last, measure, read_agreement
+from sunder.checkers.health.agreement import Last, measure, read_agreement
 from sunder.checkers.verdict import Verdict
 from sunder.history.generator import SECOND
 from sunder.history.op import NEMESIS
@@ -45,6 +44,7 @@ def timed(lower: int, upper: int | None, *, round: int = 1, what: str = "x diffe
         "lower_ns": lower * SECOND,
         "upper_ns": upper and upper * SECOND,
         "curve": [[0, 1]],
+        "source": "answers" if more.get("is_quiet", True) else "change log",
     }
     return probe(
         "convergence",
@@ -233,17 +233,9 @@ def test_the_time_from_the_heal_replaces_that_of_quiet_replicas() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("recorded", "source"),
-    [
-        ({}, "answers"),
-        ({"unit": "token ranges"}, "digests"),
-        ({"is_quiet": False}, "change log"),
-        ({"is_quiet": False, "source": "replica reads"}, "replica reads"),
-    ],
-)
-def test_a_time_says_how_it_was_observed(recorded: dict[str, Any], source: str) -> None:
-    time = read_agreement(tell(RECOVERY, timed(1, 3, last={"node": "n2", "key": "x"}, **recorded)))
+@pytest.mark.parametrize("source", ["answers", "replica reads"])
+def test_a_time_says_how_it_was_observed(source: str) -> None:
+    time = read_agreement(tell(RECOVERY, timed(1, 3, last={"node": "n2", "key": "x"}, source=source)))
     assert time is not None
     assert (time.source, time.rounds[0].source, time.rounds[0].last) == (source, source, Last("n2", "x"))
 
@@ -260,13 +252,6 @@ def test_answers_count_beside_replica_reads_only_if_they_break_the_limit(lower: 
     times = timed(1, 2, is_quiet=False, source="replica reads"), timed(lower, 7)
     verdict = check(AGREED, *times, seconds_max=5)
     assert (verdict.evidence["agreement"]["source"], verdict.fails) == (source, source == "answers")
-
-
-def test_a_saved_result_without_a_source_derives_it() -> None:
-    saved = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": [[0, 0]]}
-    saved |= {"is_quiet": False, "rounds": [{"round": 1, "at_seconds": 0, "lower": 0, "upper": 1}]}
-    time = msgspec.convert(saved, Agreement)
-    assert (time.source, time.rounds[0].source) == ("change log", "change log")
 
 
 def test_the_time_of_the_rounds_is_shown_unless_only_the_end_never_agreed() -> None:

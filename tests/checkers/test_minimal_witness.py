@@ -208,8 +208,8 @@ def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observatio
         0 invoke put 2 key=x context=[1]
         0 ok put key=x
         nemesis info phase "heal"
-        probe invoke homes
-        probe ok homes {"x":["n1"]}
+        probe invoke primaries
+        probe ok primaries {"x":["n1"]}
         reader invoke get key=x final=true
         reader ok get [1] key=x
         probe invoke replica node=n1 stage="read"

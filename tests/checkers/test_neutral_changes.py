@@ -53,7 +53,7 @@ def other_keys(history: History, draw: Random) -> History:
     def named(e: Op) -> Op:
         value, meta = e.value, e.meta
         match e.process, e.f:
-            case "probe", "replica" | "homes" if isinstance(value, dict):
+            case "probe", "replica" | "primaries" if isinstance(value, dict):
                 value = {others.get(k, k): v for k, v in value.items()}
             case "probe", "hints" if isinstance(value, list):
                 value = [[target, others.get(k, k), ids] for target, k, ids in value]

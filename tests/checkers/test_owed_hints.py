@@ -27,8 +27,8 @@ PUT_OVER = """
     0 ok     put 2 key=x returned=[2]
     nemesis info phase heal
     nemesis info phase final
-    probe invoke homes node=n1
-    probe ok     homes {"x":["n1"]} node=n1
+    probe invoke primaries node=n1
+    probe ok     primaries {"x":["n1"]} node=n1
     probe invoke hints node=n3 stage=quiet
     probe ok     hints HINTS node=n3 stage=quiet
     reader invoke get key=x final=true

@@ -57,7 +57,7 @@ def evaluated(calls: str, healthy: str = "true", node: str = "n1") -> str:
 
 ANSWERED = evaluated('{"answers":9,"last":"answered"}')
 RAISED = '{"answers":2,"errors":7,"last":"raised","error":"TypeError"}'
-UNREADABLE = evaluated('{"answers":9,"errors":1,"last":"answered","slips":[[60000000000,"KeyError"]]}')
+UNREADABLE = evaluated('{"answers":9,"errors":1,"last":"answered","unreadable":[[60000000000,"KeyError"]]}')
 KILL = 'nemesis invoke kill {"nodes":["n2"]} family=kill\nnemesis ok kill {"verified":true}\n'
 RESTART = (
     'nemesis invoke restart {"nodes":["n2"]} family=kill heal=true\nnemesis ok restart {"verified":true}\n'

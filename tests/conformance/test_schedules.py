@@ -34,7 +34,7 @@ def test_all_faults_of_the_documented_schedule_have_an_effect(tmp_path: Path) ->
     disruptions = [o for o in outcome.history.nemesis if not o.invoke.meta.get("heal")]
     assert [o.f for o in disruptions] == ["partition", "partition", "kill", "pause", "skew", *["stop"] * 5]
     assert all(evidence(o)["verified"] for o in disruptions)
-    primaries = next(o.value for o in outcome.history.select_observations("homes") if o.type == "ok")
+    primaries = next(o.value for o in outcome.history.select_observations("primaries") if o.type == "ok")
     assert set(disruptions[2].invoke.value["nodes"]) == set(primaries["cart0"])
 
 

@@ -104,7 +104,7 @@ def journal(
     for phase in ("heal", "recovery", "final"):
         add(Op("nemesis", "info", "phase", value=phase))
     if not registers:
-        ask("probe", "homes", "n1", primaries)
+        ask("probe", "primaries", "n1", primaries)
         observe("quiet")
     for key, values in live.items():
         now += 1_000

@@ -180,7 +180,7 @@ def _register(size: int, wrong: int, seed: int) -> History:
         w.both(Op("nemesis", "invoke", "restart", None, {}, meta={"heal": True}), "ok", {"verified": True})
     primaries = {key: list(NODES[:2]) for key in KEYS}
     if w.chance(90):
-        w.both(Op("probe", "invoke", "homes", node="n1"), "ok", primaries)
+        w.both(Op("probe", "invoke", "primaries", node="n1"), "ok", primaries)
     _take_snapshots(w, ids, shown, "quiet")
     for key in KEYS:
         for _ in range(2 if w.chance(10) else 1):

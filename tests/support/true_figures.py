@@ -238,8 +238,8 @@ def compare_siblings(result, truth, keys, found):
 
 def compare_heals(result, truth, keys, found):
     """Tombstones have no ids, so a true time is known only as a lower bound if values were deleted."""
-    homes = result.history.select_observations("homes")
-    for seen in result.history.select_observations("convergence") if homes else ():
+    primaries = result.history.select_observations("primaries")
+    for seen in result.history.select_observations("convergence") if primaries else ():
         heal = seen.value
         if heal["is_quiet"] or not heal["is_measured"]:
             continue
@@ -247,7 +247,7 @@ def compare_heals(result, truth, keys, found):
         times_ns = [
             find_arrival_ns(truth.states[node, name], key, truth.left[name], began_ns, is_lww=is_lww(result))
             for name, key in keys.items()
-            for node in homes[-1].value.get(name, ())
+            for node in primaries[-1].value.get(name, ())
         ]
         seconds = (max(times_ns, default=began_ns) - began_ns) / 1e9
         found.heals += seconds > 0

@@ -85,7 +85,7 @@ class ReplicaInspector(ClientInspector):
             for key, nodes in self._replicas.items()
             if not self.ledger.compare(key, _list_ids(copies[key]), self.cluster.world.now_ns()).missing
         }
-        self.recorder.observe("homes", complete)
+        self.recorder.observe("primaries", complete)
         for node in self.list_members():
             own = [key for key, nodes in self._replicas.items() if node in nodes]
             if all(node in copies[key] for key in own):

@@ -152,7 +152,7 @@ class DynamoInspector(Inspector):
 
     async def before_final_reads(self, keys: Sequence[str]) -> None:
         for probe in self._probes.values():
-            if await self._ask(probe, "homes", keys=[*keys]) is not None:
+            if await self._ask(probe, "primaries", keys=[*keys]) is not None:
                 self.recorder.observe(
                     "quorums", {name: getattr(self._options, name) for name in ("r", "w", "pr", "pw")}
                 )
@@ -179,8 +179,7 @@ class DynamoInspector(Inspector):
         meta = {"stage": stage} if stage else {}
         invocation = Op(PROBE, "invoke", f, None, node=probe.node, meta=meta)
         try:
-            # In histories, the method `primaries` keeps its former name, "homes".
-            method: Any = probe.primaries if f == "homes" else getattr(probe, f)
+            method = getattr(probe, f)
             answer: Any = await (method() if keys is None else method(keys))
         except (Refused, Silence) as problem:
             self.recorder.invoke(invocation)

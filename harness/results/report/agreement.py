@@ -25,7 +25,7 @@ def in_words(time: Agreement) -> str:
     >>> time = replace(time, is_quiet=False)
     >>> in_words(replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
     'not within 3 s of the heal: 4 of the keys still differed (limit: 1 s; observed by digests)'
-    >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper) for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
+    >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper, source="digests") for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
     >>> in_words(replace(time, rounds=tuple(rounds)))
     'within 2.5 s of the heal, but not before 2 s, in the slowest of 3 heals (median: 300 ms; observed by digests)'
     """

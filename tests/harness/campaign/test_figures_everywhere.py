@@ -58,6 +58,7 @@ def test_a_preset_that_truncates_on_purpose_still_judges_siblings(workdir, plant
 @pytest.mark.parametrize("damage", [{"curve": []}, {"seconds": 1e308}, {"watched_seconds": -1}])
 def test_a_damaged_convergence_time_is_refused(damage):
     time = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": [[0, 0]]}
+    time["source"] = "answers"
     assert msgspec.convert({"convergence": time}, Figures).convergence.seconds == 1
     with pytest.raises(msgspec.ValidationError, match=next(iter(damage))):
         msgspec.convert({"convergence": time | damage}, Figures)
@@ -92,7 +93,7 @@ def test_a_campaign_that_has_judged_no_write_does_not_say_that_none_is_lost():
 
 
 def make_time(seconds, differing=0, source="replica reads"):
-    heal = Bounds(round=1, at_seconds=0, lower=0.1, upper=seconds)
+    heal = Bounds(round=1, at_seconds=0, lower=0.1, upper=seconds, source=source)
     return Agreement(
         seconds=seconds,
         differed_seconds=0.1,

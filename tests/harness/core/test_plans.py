@@ -65,7 +65,7 @@ def test_the_schedule_in_the_docs_injects_its_faults(scripted: Result) -> None:
 
 @pytest.mark.slow
 def test_primary_replicas_are_resolved_when_the_fault_is_injected(scripted: Result) -> None:
-    primaries = next(o.value for o in scripted.history.select_observations("homes") if o.type == "ok")
+    primaries = next(o.value for o in scripted.history.select_observations("primaries") if o.type == "ok")
     killed = made(scripted, "kill")[0]
     assert killed.invoke.value["nodes"] == primaries["cart0"]
     assert killed.complete is not None

@@ -251,7 +251,15 @@ def test_only_lost_data_comes_before_members_that_differ(other: str, first: str)
 
 @pytest.mark.parametrize("kind", ["hint-lost", "diverged", "slow"])
 def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> None:
-    time = {"round": 1, "began_ns": 0, "after": "heal", "lower_ns": 1, "upper_ns": 2, "unit": "keys"}
+    time = {
+        "source": "answers",
+        "round": 1,
+        "began_ns": 0,
+        "after": "heal",
+        "lower_ns": 1,
+        "upper_ns": 2,
+        "unit": "keys",
+    }
     asked = Op(PROBE, "invoke", "convergence")
     seen = asked.complete_as("ok", time | {"nodes": [], "curve": [[2, 0]], "source": "digests"})
     result = sample_runs.results(broken("convergence", kind))

@@ -1,0 +1,51 @@
+"""Histories of earlier releases are read in today's form."""
+
+from contextlib import closing
+
+import pytest
+
+from sunder.history.journal import read_journal
+from sunder.history.op import SHORT_VALUES
+from sunder.history.stream import JournalStream
+from sunder.nemeses.schedule import Schedule
+
+
+def write(f, value, meta="{}"):
+    return f"""{{"format":"sunder-history","version":1,"config":{{"concurrency":1}}}}
+{{"process":"probe","type":"invoke","f":"{f}","index":0}}
+{{"process":"probe","type":"ok","f":"{f}","value":{value},"meta":{meta},"index":1}}
+""".encode()
+
+
+def test_homes_are_primaries_in_both_readers(tmp_path):
+    (file := tmp_path / "history.jsonl").write_bytes(write("homes", '{"x":["n1"]}'))
+    assert [each.value for each in read_journal(file).select_observations("primaries")] == [{"x": ["n1"]}]
+    with closing(JournalStream(file)) as stream:
+        assert [each.f for each in stream.read()] == ["primaries", "primaries"]
+
+
+def test_an_operation_of_a_client_keeps_its_name():
+    assert read_journal(write("homes", "1").replace(b'"probe"', b"0")).client[0].f == "homes"
+
+
+def test_the_slips_of_a_property_are_its_unreadable_answers():
+    history = read_journal(write("evaluations", '{"p":{"answers":9,"slips":[[6,"KeyError"]]}}'))
+    assert history.observations[0].value == {"p": {"answers": 9, "unreadable": [[6, "KeyError"]]}}
+
+
+@pytest.mark.parametrize(
+    ("time", "source"),
+    [
+        ('{"unit":"keys","is_quiet":false}', "change log"),
+        ('{"unit":"keys"}', "answers"),
+        ('{"unit":"token ranges"}', "digests"),
+        ('{"unit":"keys","source":"replica reads"}', "replica reads"),
+    ],
+)
+def test_a_convergence_time_says_how_it_was_observed(time, source):
+    assert read_journal(write("convergence", time)).observations[0].value["source"] == source
+
+
+def test_a_replay_knows_of_a_value_that_came_back_damaged():
+    history = read_journal(write(SHORT_VALUES, '"cut"', '{"damaged":true}'))
+    assert Schedule.from_history(history).trial_saw_damage is True
