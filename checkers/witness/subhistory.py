@@ -1,4 +1,4 @@
-"""Copies a few operations of a history into a new history, as if no other operation had happened (docs/decisions/026).
+"""Copies a few operations of a history into a new history, as if no other operation had happened (docs/decisions/witnesses.md).
 
 If a write is left out, its value disappears from the other operations too. To avoid false anomalies, the new history
 also keeps operations outside the witness that could justify the results in the witness, such as deletes. If A replaced
