@@ -21,7 +21,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-from commands import ROOT
+from commands import ROOT, python
+
+from sunder.harness.results.report.glossary import TERMS
 
 PAGES = [
     ROOT / "README.md",
@@ -90,8 +92,8 @@ def free_port() -> str:
         return str(free.getsockname()[1])
 
 
-def play(page: Path, folder: Path, **variables: str) -> None:
-    """Runs the shell commands in all code blocks of a page that begin with "```sh" alone."""
+def play(page: Path, folder: Path, **variables: str) -> str:
+    """Runs the shell commands in all code blocks of a page that begin with "```sh" alone. Returns the last block's output."""
     bare = {name: value for name, value in os.environ.items() if not name.startswith("SUNDER_")}
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environment = {**bare, "PATH": path, "SUNDER_SEED": "1", "COLUMNS": "200", **variables}
@@ -128,6 +130,7 @@ def play(page: Path, folder: Path, **variables: str) -> None:
         assert "Traceback" not in printed, f"{where}:\n{printed}"
         codes = [int(code) for code in ENDED.findall(printed)]
         assert codes == [code_of(command) for command in asked], f"{where}:\n{fence.text}\n{printed}"
+    return printed
 
 
 def pages() -> list[Path]:
@@ -135,8 +138,21 @@ def pages() -> list[Path]:
 
 
 @pytest.mark.slow
-def test_the_commands_of_the_readme_work(tmp_path: Path) -> None:
-    play(ROOT / "README.md", tmp_path, **SHORT)
+def test_the_examples_of_the_readme_work_and_the_red_one_loses_a_write(tmp_path: Path) -> None:
+    assert re.search(r"lost writes: [1-9]", play(ROOT / "README.md", tmp_path, **SHORT))
+    assert python("cart.py", at=tmp_path).stdout == "valid 0\n"
+
+
+def test_the_readme_repeats_the_score_of_the_planted_bugs() -> None:
+    score = re.search(
+        r"\d+ of \d+ planted bugs", (ROOT / "docs/reference/planted-bugs.md").read_text("utf-8")
+    )
+    assert score and score[0] in (ROOT / "README.md").read_text("utf-8")
+
+
+def test_a_reader_has_few_terms_to_learn() -> None:
+    """Before you add a term, look for a word that the field already has (docs/decisions/names.md)."""
+    assert len(TERMS) <= 35
 
 
 @pytest.mark.nightly

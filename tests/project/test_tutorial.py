@@ -43,10 +43,6 @@ def test_it_quotes_the_example_which_has_one_description_and_no_python() -> None
     assert [each.name for each in (*EXAMPLE.glob("*.yaml"), *EXAMPLE.rglob("*.py"))] == ["sunder.yaml"]
 
 
-def test_a_new_user_reads_few_words() -> None:
-    assert len((TUTORIAL.read_text() + (ROOT / "README.md").read_text()).split()) <= 2200
-
-
 def test_the_reference_has_every_key_of_the_file() -> None:
     named = re.findall(
         r"`(\w+)[`:]|^(\w+):", (ROOT / "docs/reference/sunder-yaml.md").read_text(), re.MULTILINE

@@ -28,5 +28,7 @@ def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_othe
     readme, page = ((tmp_path / name).read_text() for name in ("README.md", "docs/reference/score.md"))
     assert "found 1 of the 13 bugs" in readme
     assert "| a member skips a write | 1 of 5 on 3.5.2 |" in page
-    assert "| a single node loses a write | no crash met its window, so it needs more runs |" in page
+    assert (
+        "| a single node loses a write | no crash came at the right moment, so it needs more runs |" in page
+    )
     assert "| etcd 3.5.2 | 50 | 4,000 | 0 | 4 | 0 | 4 | 2 | 0 |" in page

@@ -45,7 +45,7 @@ class Bug(msgspec.Struct, frozen=True):
     harm: str
     releases: tuple[str, ...] = ()
     signs: str = ""
-    lacking: str = "no crash met its window, so it needs more runs"
+    lacking: str = "no crash came at the right moment, so it needs more runs"
     """What a campaign lacks if it misses the bug."""
 
     def is_shown_by(self, run: Run) -> bool:
@@ -190,10 +190,13 @@ def describe_rest(runs: Sequence[Run], totals: Mapping[str, Counter[str]]) -> st
 def write_pages(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Path) -> None:
     found = sum(bool(find_campaigns(bug, runs)) for bug in BUGS)
     score = f"Five short campaigns on each of three releases found {found} of the {len(BUGS)} bugs"
-    score += f" in the track record of etcd's own robustness tests.\n\n{describe_found(runs, totals)}"
+    score += " in the track record of etcd's own robustness tests."
     for name, text in (
         ("README.md", score),
-        ("docs/reference/score.md", f"{score}\n\n{describe_rest(runs, totals)}"),
+        (
+            "docs/reference/score.md",
+            f"{score}\n\n{describe_found(runs, totals)}\n\n{describe_rest(runs, totals)}",
+        ),
     ):
         before, _, rest = (top / name).read_text("utf-8").partition("<!-- unaimed -->\n")
         (top / name).write_text(
