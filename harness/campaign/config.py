@@ -156,7 +156,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         """Returns what the log must know about the plan."""
         waived: list[str] = []
         for each in self.configurations:
-            waived += [*(each.waive or ()), *Checks.of(DATABASES[each.system]).waived]
+            waived += [*each.waive, *Checks.of(DATABASES[each.system]).waived]
             waived += [f"all guarantees but {', '.join(each.checkers)}"] if each.checkers else []
         return Started(
             name=self.name,

@@ -4,7 +4,7 @@ A campaign adds up these counts.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any
 
 from msgspec.structs import replace
@@ -13,15 +13,15 @@ from sunder.checkers.health.concerns import list_concerns
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import AVOIDED, Coverage
+from sunder.harness.config.configuration import get_variable
 from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import options_of_system
-from sunder.harness.config.settings import ALL, SIZES, Settings
+from sunder.harness.config.settings import ALL, Settings
 from sunder.harness.config.variation import list_choices, list_families
+from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.judging.result import Result
 from sunder.history.history import History
 from sunder.history.op import BACKUP, MAINTENANCE
-from sunder.nemeses.schedule import read_value_limit
 from sunder.nemeses.target import LEADER
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.maintenance import group_attempts
@@ -40,7 +40,7 @@ KINDS = {
     AVOIDED: "Workarounds for known failures",
     GOAL: "Coverage goals",
 }
-"""The kinds of goals, with their titles. GOAL has the rare states of the simulator, every `sometimes`, and the rare settings."""
+"""The kinds of goals, with their titles. GOAL has the rare states of the simulator, every `sometimes`, and the hardships."""
 
 REQUIRED = (FAULT, MAINTENANCE)
 """A single run leaves most of these out, so the campaign as a whole must prove each of them."""
@@ -56,20 +56,21 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
     families: dict[str, Any] = next(faults, dict[str, Any]())
     steps = result.history.nemesis
     aimed = (description(op).get("nodes", ()) for op in steps if op.invoke.meta.get("aim") == LEADER)
+    goals = (each.goal for field, each in HARDSHIPS.items() if getattr(drawn, field) == each.value)
     found: Coverage = {
         FAULT: _count_faults(asked, result, families),
         FAILPOINT: {name: 0 for op in steps for name in seen_after(op).get(CANDIDATES, ())}
         | Counter(iter(families.get(FAILPOINT, {}).get("failpoints", ()))),
         LEADER: Counter(nodes[0] for nodes in aimed if len(nodes) == 1),
         SETTING: {
-            name_choice(name, each): int(each == get_value(drawn, name) and result.history.answered)
+            name_choice(name, each): int(each == get_variable(drawn, name) and result.history.answered)
             for name, values in list_choices(asked).items()
             for each in values
         },
         GOAL: {name: int(has_happened) for name, has_happened in result.recorded.coverage.items()}
         | {name: 0 for each in evidence for name in each.get("never", ())}
         | {name: 1 for each in evidence for name in each.get("happened", ())}
-        | dict(_count_rare_settings(drawn, result.history)),
+        | {goal.name: int(goal.is_reached(result.history)) for goal in goals if goal},
     }
     if MAINTENANCE in (list_families(asked) if ALL in asked.nemesis else drawn.nemesis):
         attempts, targets = group_attempts(result.history), list_targets(make_test(drawn))
@@ -77,17 +78,6 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
     if result.verdict is Valid.UNKNOWN:  # an unknown run proves nothing, so its faults do not count
         found |= {kind: dict.fromkeys(found.get(kind, ()), 0) for kind in REQUIRED}
     return {kind: dict(counts) for kind, counts in found.items() if counts}
-
-
-def _count_rare_settings(drawn: Settings, history: History) -> Iterator[tuple[str, int]]:
-    """Yields each rare setting that the job has, and 1 if it had an effect.
-
-    Few jobs have these settings, and even then a setting may have no effect.
-    """
-    if drawn.crashed_start:
-        yield "a crash in the first start", int(any(op.type == "ok" for op in history.first_crashes))
-    if drawn.large_values:
-        yield "large values", int(bool(read_value_limit(history)))
 
 
 def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> dict[str, int]:
@@ -122,13 +112,6 @@ def add_up(parts: Iterable[Coverage]) -> dict[str, Counter[str]]:
         for kind, counts in part.items():
             sums[kind].update(counts)  # unlike `+`, this keeps zeros
     return {kind: sums[kind] for kind in KINDS}
-
-
-def get_value(settings: Settings, name: str) -> object:
-    """Returns the value of a setting that the seed may choose."""
-    if name in SIZES:
-        return getattr(settings, name)
-    return dict(settings.options).get(name, (options_of_system(settings.system) or {})[name].default)
 
 
 def name_choice(name: str, value: object) -> str:

@@ -12,12 +12,25 @@ _MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
 def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
     """Returns a record of version 1 in today's form. Its `type` is the name of its class in records.py."""
     _convert_tallies(record)
+    _convert_settings(record.get("settings"), *record.get("configurations", {}).values())
     return record
 
 
 def migrate_job(job: dict[str, Any]) -> dict[str, Any]:
     """Returns a begun job of version 1 in today's form."""
+    _convert_settings(job["settings"], job.get("asked"))
     return job
+
+
+def _convert_settings(*several: dict[str, Any] | None) -> None:
+    """A setting that the user had not chosen was None, and `jitter` was called `weather`."""
+    switches = "dense", "fail_fast", "jitter", "large_values", "crashed_start", "replace_broken_nodes"
+    defaults = {**dict.fromkeys(switches, False), "synced_start": True}
+    for settings in filter(None, several):
+        settings["jitter"] = settings.pop("weather", None)
+        settings["explicit"] = sorted(key for key in defaults if settings.get(key) is defaults[key])
+        for key in [key for key, value in settings.items() if value is None]:
+            del settings[key]
 
 
 def _convert_tallies(record: dict[str, Any]) -> None:

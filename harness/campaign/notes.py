@@ -56,7 +56,7 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
         It must have no setting that should prevent the failure.
         """
         then = self.conditions
-        has_fault = not then.faults or bool(had.faults and had.all_harms & then.harms)
+        has_fault = not then.faults or bool(had.faults and had.possible_effects & then.effects)
         return (
             (self.options is None or had.options in self.options) and has_fault and not had.protect_from(then)
         )

@@ -17,7 +17,6 @@ from sunder.harness.campaign.entries import list_jobs
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.common.options import Phrase
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -232,7 +231,7 @@ class Planner:
             return s
         hits, draw = self._failpoints, Draws(s.seed or 0, "points")
         order = sorted(hits, key=lambda name: draw(name) * (1 + hits[name]) ** 2)
-        return replace(s, failpoints=tuple(map(Phrase, order[:FAILPOINTS_MAX])) or None)
+        return replace(s, failpoints=tuple(order[:FAILPOINTS_MAX]))
 
     def _end_at_first_proof(self, s: Settings) -> Settings:
         """Returns the settings with `fail_fast`, if the job should end at its first proved failure.
@@ -251,4 +250,4 @@ class Planner:
             return replace(s, fail_fast=True)
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
         known = sorted({*self._symptoms[s.system], *decided})
-        return replace(s, fail_fast=True, go_on_after=tuple(map(Phrase, known)) or None)
+        return replace(s, fail_fast=True, go_on_after=tuple(known))

@@ -14,23 +14,21 @@ from msgspec.structs import replace
 
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.coverage import get_value, name_choice
+from sunder.harness.campaign.coverage import name_choice
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.config import configuration
+from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
-from sunder.harness.config.variation import can_replace_nodes
+from sunder.harness.config.variation import is_free
+from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.confidence import Rate
 from sunder.machine.draws import Draws
 from sunder.nemeses.rotation import SEPARATIONS
 
-MILD = CRASHED_START, UNSYNCED_START, HARSH_FILE_SYSTEM, BROKEN_NODES = (
-    "a crashed start",
-    "an unsynced start",
-    "file systems harsher than ext4",
-    "broken nodes",
-)
-"""The traits that a job can lose without losing a family of faults, the mildest first."""
+_WORKAROUNDS = ((each.trait, each.workaround) for each in HARDSHIPS.values() if each.workaround)
+MILD = dict(sorted(_WORKAROUNDS, key=lambda pair: pair[1].rank))
+"""The traits that a job can lose without losing a family of faults, each with its workaround. The mildest comes first."""
 
 SEPARATION = " or ".join(SEPARATIONS)
 """Either of these families often does the same harm, so jobs avoid them together."""
@@ -58,31 +56,24 @@ FAILED = Valid.INVALID, Valid.HARNESS_ERROR
 
 def list_traits(asked: Settings, drawn: Settings) -> tuple[str, ...]:
     """Returns the traits of a job whose seed has made these choices."""
-    loses_power = configuration.uses_file_system(drawn)
-    others = {
-        SEPARATION: any(each in SEPARATIONS for each in drawn.nemesis),
-        "jitter": bool(drawn.jitter) and not asked.jitter,
-        "large values": bool(drawn.large_values) and not asked.large_values,
-        CRASHED_START: bool(drawn.crashed_start) and not asked.crashed_start,
-        UNSYNCED_START: loses_power and drawn.synced_start is False and asked.synced_start is None,
-        HARSH_FILE_SYSTEM: loses_power and drawn.file_system == Settings().file_system,
-        BROKEN_NODES: drawn.replace_broken_nodes is None and can_replace_nodes(drawn),
-    }
     varied = configuration.list_variables(asked.system) if asked.vary else ()
-    choices = (name_choice(name, get_value(drawn, name)) for name in varied)
-    return (*drawn.nemesis, *choices, *(name for name, has in others.items() if has))
+    choices = (name_choice(name, configuration.get_variable(drawn, name)) for name in varied)
+    separation = [SEPARATION] if any(each in SEPARATIONS for each in drawn.nemesis) else []
+    test = make_test(drawn)
+    hardships = (
+        each.trait
+        for field, each in HARDSHIPS.items()
+        if getattr(drawn, field) == each.value and is_free(asked, field) and each.applies(test)
+    )
+    return (*drawn.nemesis, *choices, *separation, *hardships)
 
 
 def apply_mild_workarounds(asked: Settings, drawn: Settings, suspects: Collection[str]) -> Settings:
     """Returns the settings with a workaround for each mild trait that is among the suspects."""
-    workarounds = {
-        CRASHED_START: {"crashed_start": None},
-        UNSYNCED_START: {"synced_start": None},
-        HARSH_FILE_SYSTEM: {"file_system": "ext4"},
-        BROKEN_NODES: {"replace_broken_nodes": True},
-    }
-    for trait in workarounds.keys() & {*suspects} & {*list_traits(asked, drawn)}:
-        drawn = replace(drawn, **workarounds[trait])
+    avoided = {*suspects} & {*list_traits(asked, drawn)}
+    for field, each in HARDSHIPS.items():
+        if each.workaround and each.trait in avoided:
+            drawn = replace(drawn, **{field: each.workaround.value})
     return drawn
 
 
@@ -130,7 +121,7 @@ def find_settings_behind(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> 
     """
     harmless = {trait for job in jobs if job.verdict in (Valid.VALID, Valid.INVALID) for trait in job.traits}
     shared = set(errors[0].traits).intersection(*(each.traits for each in errors))
-    usual = {HARSH_FILE_SYSTEM, BROKEN_NODES}  # jobs have these by default, and not by their seed
+    usual = {each.trait for each in HARDSHIPS.values() if not each.one_in}  # jobs have these by default
     return [] if errors[0].is_transient else sorted(shared - harmless - usual)
 
 
@@ -154,11 +145,10 @@ def _choose_workaround(
     failure: Failure, failed: Sequence[Outcome], jobs: Sequence[Outcome], share: float
 ) -> Iterator[str]:
     breaks_nodes = failure.is_alarm or find_checker(failure.checker).finds == "crash"
-    if breaks_nodes:
-        yield BROKEN_NODES  # it costs nothing, so the jobs that avoid nothing else get it too
+    possible = [trait for trait, each in MILD.items() if breaks_nodes or not each.is_for_crashes]
+    yield from (trait for trait in possible if MILD[trait].is_for_crashes)
     if share <= KNOWN_SHARE_MAX:
         return
-    possible = (each for each in MILD if each != BROKEN_NODES or breaks_nodes)
     if mild := next((each for each in possible if all(each in job.traits for job in failed)), None):
         yield mild
     if not mild or share > KNOWN_SHARE_HIGH:

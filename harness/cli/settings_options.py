@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from sunder.harness.cli.options import load_named_plugins
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import SET, Option
-from sunder.harness.config.configuration import FORMER_KEYS, list_options
+from sunder.harness.config.configuration import list_options
 
 HELP_ALL = "--help-all"
 
@@ -96,7 +96,7 @@ class WithSettings(click.Command):
         found: dict[str, Any] = {key: None for key, each in settings.items() if not each.has_flag}
         for assignment in assignments:
             name, has_value, value = assignment.partition("=")
-            if (setting := list_options().get(FORMER_KEYS.get(name, name).replace("-", "_"))) is None:
+            if (setting := list_options().get(name.replace("-", "_"))) is None:
                 raise _UnknownSetting(str(refuse_unknown("setting", name, settings)))
             if setting.key not in settings:
                 if any(f"--{setting.name}" in each.opts for each in self.params):

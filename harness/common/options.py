@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import dataclasses
 import math
 import re
 import typing
 from collections.abc import Callable, Mapping, Sequence
-from functools import cache
+from functools import cache, partial
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, NewType, TypeVar, cast, get_args, get_origin
+from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
@@ -17,10 +18,7 @@ from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.history.durations import duration_seconds
 
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)
-
-Phrase = NewType("Phrase", str)
-Pattern = NewType("Pattern", str)
-"""A regular expression."""
+_Data = TypeVar("_Data")
 
 SET = "--set"
 
@@ -50,6 +48,23 @@ class Help(msgspec.Struct, frozen=True):
     has_flag: bool = True
     """A setting that few users need has no flag of its own. They write it into a file, or use `--set KEY=VALUE`."""
 
+    form: Form | None = None
+    """How to read and write its values, if that does not follow from the field's type and unit."""
+
+    varies: tuple[Any, ...] = ()
+    """The values from which the seed chooses with the setting `vary`. A value that is listed twice is twice as likely."""
+    is_tuning: bool = False
+    """Whether the setting changes no guarantee, so that shrinking may reset it to its default."""
+    protects_from: tuple[str, ...] = ()
+    """The faults under which it does change a guarantee."""
+
+    def __repr__(self) -> str:
+        return repr(self.description)  # for the signature in `help(sunder.Test)`
+
+
+Rare = partial(Help, has_flag=False)
+"""Describes a setting that few users need."""
+
 
 class Form(msgspec.Struct, frozen=True):
     """How to read and write values of one type. `read` raises ValueError for an invalid value."""
@@ -67,14 +82,8 @@ class Option(Help, frozen=True, kw_only=True):
     """One setting as users see it: a flag, a key in settings files and an environment variable."""
 
     field: str
-    form: Form
+    form: Form  # pyright: ignore[reportGeneralTypeIssues]  # here it is required
     default: Any
-    varies: tuple[Any, ...] = ()
-    """The values from which the seed chooses with the setting `vary`, besides the default."""
-    is_tuning: bool = False
-    """Whether the option changes no guarantee, so that shrinking may reset it."""
-    protects_from: tuple[str, ...] = ()
-    """The faults under which it does change a guarantee."""
 
     @property
     def help(self) -> str:
@@ -140,18 +149,28 @@ def options_of(struct: type[msgspec.Struct]) -> tuple[Option, ...]:
     for field in msgspec.structs.fields(struct):
         if get_origin(hints[field.name]) is not Annotated:
             continue
-        hint, help = get_args(hints[field.name])
-        unit = field.name.rpartition("_")[2]
-        form = RATE if field.name == "rate" else UNITS[unit] if unit in UNITS else form_of(hint)
+        hint, help, *_ = get_args(hints[field.name])
+        form = help.form or UNITS.get(field.name.rpartition("_")[2]) or form_of(hint)
         described = msgspec.structs.replace(
             help,
             name=help.name or without_unit(field.name).replace("_", "-"),
             metavar=help.metavar or form.metavar,
+            form=form,
             by_file=_is_harmless(hint) if help.by_file is None else help.by_file,
         )
-        more: dict[str, Any] = {"field": field.name, "form": form, "default": field.default}
-        found.append(Option(**msgspec.structs.asdict(described), **more))
+        found.append(Option(**msgspec.structs.asdict(described), field=field.name, default=field.default))
     return tuple(found)
+
+
+def as_struct(data: type[_Data]) -> type[_Data]:
+    """Returns a frozen struct with the fields of a dataclass. Its sequences are tuples, so that it has a hash."""
+
+    def freeze(hint: Any) -> Any:
+        bare, *notes = get_args(hint)
+        return Annotated[tuple[*get_args(bare), ...], *notes] if get_origin(bare) is Sequence else hint
+
+    fields = [(each.name, freeze(each.type), each.default) for each in dataclasses.fields(cast("Any", data))]
+    return cast("type[_Data]", msgspec.defstruct(data.__name__, fields, frozen=True, kw_only=True))
 
 
 def struct_of(struct: type[_Struct], chosen: Mapping[str, Any]) -> _Struct:
@@ -201,7 +220,7 @@ def option(
         field="",
         form=form,
         default=default,
-        varies=tuple(varies),
+        varies=(default, *varies) if varies else (),
         is_tuning=bool(varies),
         protects_from=tuple(protects_from),
         by_file=bool(others) or not isinstance(default, str),
@@ -311,11 +330,11 @@ def _text(value: Any) -> str:
     raise ValueError("write a name")
 
 
-def _patterns(value: Any) -> tuple[str, ...] | None:
+def _patterns(value: Any) -> tuple[str, ...]:
     several = cast("Sequence[object]", value) if isinstance(value, list | tuple) else [value]
     if not all(isinstance(each, str) and each for each in several):
         raise ValueError("write a text in quotes, or a list of them")
-    return tuple(map(str, several)) or None
+    return tuple(map(str, several))
 
 
 def _names(value: Any) -> tuple[str, ...]:
@@ -380,6 +399,9 @@ DURATION = Form(duration_seconds, lambda seconds: f"{_shortest(seconds)}s", "DUR
 
 RATE = Form(_rate, lambda rate: "max" if rate == math.inf else _shortest(rate), "NUMBER|max")
 
+PHRASES = Form(_patterns, list, "TEXT", is_repeated=True)
+PATTERNS = Form(_patterns, list, "REGEX", is_repeated=True)
+
 UNITS = {"seconds": DURATION, "mb": Form(_megabytes, lambda mb: f"{mb}MB", "SIZE")}
 """How to read and write the values of fields whose names end with a unit."""
 
@@ -400,8 +422,6 @@ FORMS: dict[Any, Form] = {
     str: Form(_text, metavar="NAME"),
     Date: Form(read_date, metavar="DATE"),
     tuple[str, ...]: Form(_names, lambda names: list(names) or "none", "NAMES"),
-    tuple[Pattern, ...]: Form(_patterns, list, "REGEX", is_repeated=True),
-    tuple[Phrase, ...]: Form(_patterns, list, "TEXT", is_repeated=True),
     tuple[int, ...]: Form(_integers, list, "COUNTS"),
     tuple[tuple[str, str | int | float | bool], ...]: Form(_pairs, dict),
     tuple[tuple[float, int], ...]: Form(

@@ -29,9 +29,10 @@ from sunder.harness.config.registry import (
     options_of_system,
     usual_system,
 )
-from sunder.harness.config.settings import ALL, BUILT_IN, SIZES, Settings
+from sunder.harness.config.settings import ALL, BUILT_IN, Settings
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.guarantees import Checks
+from sunder.harness.core.spec.parameters import Parameters
 from sunder.harness.core.spec.parts import Choices, Deployment, Timing
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.validation import find_problems
@@ -45,9 +46,6 @@ from sunder.workloads import WORKLOADS
 
 ENVIRONMENT = "the environment"
 """The name that error messages use for settings from environment variables."""
-
-FORMER_KEYS = {"weather": "jitter"}
-"""Settings that were renamed. Saved runs and campaigns still have the former keys."""
 
 OTHER_VARIABLES = ("VARIANT", "PARENT", "NO_DOCKER", "PLUGINS", "REQUIRE_DOCKER", "WEBHOOK")
 """Environment variables that are not settings. Their names are listed without the prefix SUNDER_."""
@@ -63,6 +61,21 @@ REGISTRIES: dict[str, Mapping[str, Any]] = {
 }
 """Everything that a setting can refer to by name. The keys are kinds, such as `workload`. Each value maps names to objects."""
 
+# Histories, saved settings and the labels of campaigns must stay the same when a release adds a setting. So the next two
+# lists never change: a new setting comes last, and is saved only by the runs that use it.
+_SAVED_ORDER = """preset system options workload nemesis world hosts nodes spares time recovery_time nemesis_interval
+    faults rate concurrency keys seed date reseed planted_bug creeping_rot unrestricted checkers outage_max convergence_max
+    memory_max disk_max files_max latency_max runs leave_running compose containers hold preload large_values OF_WORLDS waive
+    rounds vary roles dense jitter failpoints fail_fast go_on_after alarm_lines known_lines known_errors file_system
+    synced_start crashed_start replace_broken_nodes"""
+_ALWAYS_SAVED = frozenset(
+    """system options workload nemesis world nodes spares time recovery_time nemesis_interval rate concurrency keys
+    creeping_rot unrestricted runs leave_running containers hold preload rounds file_system""".split()  # noqa: SIM905
+)
+
+GENERAL = {o.key: o for o in sorted(options.options_of(Settings), key=lambda o: hasattr(Parameters, o.field))}
+"""The settings that every run has, by key. The seed draws them in this order, so the nodes come before the load."""
+
 
 def list_options() -> Mapping[str, Option]:
     """Returns every setting that users can write, by key. This includes the options of all known worlds."""
@@ -71,9 +84,8 @@ def list_options() -> Mapping[str, Option]:
 
 @lru_cache(4)
 def _collect_options(worlds: tuple[type[World], ...]) -> dict[str, Option]:
-    general, own = options.options_of(Settings), [o for w in worlds for o in list_own_options(w).values()]
-    at = [o.key for o in general].index("waive")
-    return {o.key: o for o in (*general[:at], *own, *general[at:])}
+    before, after = ({key: GENERAL[key] for key in part.split()} for part in _SAVED_ORDER.split("OF_WORLDS"))
+    return before | {o.key: o for w in worlds for o in list_own_options(w).values()} | after | GENERAL
 
 
 def find_implied_world(chosen: Mapping[str, Any]) -> str | None:
@@ -98,7 +110,7 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
 
     Raises UsageError if a setting is unknown or has an impossible value.
     """
-    content = {FORMER_KEYS.get(key, key): value for key, value in written.items()}
+    content = dict(written)
     if (schedule := content.get("faults")) is not None:
         if source not in ("", ENVIRONMENT) and (named := fault_schedule.file_of(schedule)) is not None:
             raise must_repeat(source, {"faults": named})
@@ -111,7 +123,7 @@ def read(written: Mapping[str, Any], source: str = "") -> dict[str, Any]:
 def check_keys(keys: Iterable[str], unusable: Collection[str], source: str = "") -> None:
     """Raises UsageError for an unknown key, as `read` does. The message suggests none that the caller would then refuse."""
     for key in keys:
-        if FORMER_KEYS.get(key, key).replace("-", "_") not in (known := list_options()):
+        if key.replace("-", "_") not in (known := list_options()):
             usable = [each for each in known if each not in unusable]
             raise refuse_unknown(f"key in {source}" if source else "key", key, usable)
 
@@ -135,7 +147,11 @@ def _with_values(s: Settings, changed: Mapping[str, Any]) -> Settings:
     fields = {known[key].field: v for key, v in changed.items() if known[key].field in s.__struct_fields__}
     own = dict(s.of_world) | {key: v for key, v in changed.items() if known[key].field not in fields}
     of_world = tuple(sorted((key, v) for key, v in own.items() if v != known[key].default))
-    return msgspec.structs.replace(s, **fields, of_world=of_world)
+    usual = {
+        key for key, v in changed.items() if key in GENERAL and v is not None and v == known[key].default
+    }
+    explicit = tuple(sorted({*s.explicit} - changed.keys() | usual - _ALWAYS_SAVED))
+    return msgspec.structs.replace(s, **fields, of_world=of_world, explicit=explicit)
 
 
 def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
@@ -143,6 +159,8 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     with them is possible.
     """
     kept = dict(written)
+    if "weather" in kept:  # a migration: runs of earlier releases have jitter under this name
+        kept["jitter"] = kept.pop("weather")
     if (
         isinstance(name := kept.get("world"), str) and name not in WORLDS
     ):  # its plugin declares the other keys
@@ -159,10 +177,9 @@ def uses_file_system(s: Settings) -> bool:
 def variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the settings among environment variables. Raises UsageError for an unknown SUNDER_ variable."""
     known = {o.variable: o.key for o in list_options().values()}
-    former = {f"SUNDER_{old.upper()}": key for old, key in FORMER_KEYS.items()}
     found: dict[str, str] = {}
     for variable, value in environment.items():
-        if key := known.get(variable) or former.get(variable):
+        if key := known.get(variable):
             found[key] = value
         elif variable.startswith("SUNDER_") and variable.removeprefix("SUNDER_") not in OTHER_VARIABLES:
             raise refuse_unknown("variable", variable, known)
@@ -236,10 +253,26 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
 def list_variables(system: str) -> dict[str, tuple[Any, ...]]:
     """Returns the settings that the seed can vary for a database, each with its values."""
     known = options_of_system(system) or {}
-    sizes = {name: each for name, each in SIZES.items() if name not in DEFAULTS.get(system, ())}
+    general = {
+        key: o.varies for key, o in GENERAL.items() if o.varies and key not in DEFAULTS.get(system, ())
+    }
     if options_of_system(system) is not None and (own := Deployment.of(DATABASES[system]).sizes):
-        sizes["nodes"] = own
-    return sizes | {name: (each.default, *each.varies) for name, each in known.items() if each.varies}
+        general["nodes"] = own
+    return general | {name: each.varies for name, each in known.items() if each.varies}
+
+
+def get_variable(s: Settings, name: str) -> Any:
+    """Returns the value of a setting in `list_variables`."""
+    if name in GENERAL and GENERAL[name].varies:
+        return s.get(GENERAL[name])
+    return dict(s.options).get(name, (options_of_system(s.system) or {})[name].default)
+
+
+def with_variable(s: Settings, name: str, value: Any) -> Settings:
+    """Returns the settings with another value for a setting in `list_variables`."""
+    if name in GENERAL and GENERAL[name].varies:
+        return msgspec.structs.replace(s, **{GENERAL[name].field: value})
+    return override(s, {"options": ((name, value),)})
 
 
 def defaults(preset: str | None, world: str | None, system: str | None = None) -> dict[str, Any]:
@@ -434,8 +467,12 @@ def system_of(planted_bug: str) -> str:
 
 
 def values(s: Settings) -> dict[str, Any]:
-    """Returns all settings by key."""
-    return {o.key: s.get(o) for o in list_options().values()}
+    """Returns the settings that files and commands state, by key. All others have their default."""
+    return {
+        key: value
+        for key, o in list_options().items()
+        if (value := s.get(o)) != o.default or key in _ALWAYS_SAVED or key in s.explicit
+    }
 
 
 def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
@@ -452,10 +489,7 @@ def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
 
 def encode_settings(s: Settings) -> dict[str, Any]:
     """Returns the settings in the format of a settings file. `resolve(file=...)` and `read_saved_settings` read this format."""
-    known = (
-        o for o in list_options().values() if o.field in s.__struct_fields__ or o.key in dict(s.of_world)
-    )
-    content = {o.key: o.form.write(v) for o in known if (v := s.get(o)) is not None}
+    content = {key: list_options()[key].form.write(value) for key, value in values(s).items()}
     if s.file_system == DEFAULT_FILE_SYSTEM and not uses_file_system(s):
         del content["file_system"]
     return {**content, "options": written_options(s)}
@@ -486,12 +520,12 @@ def list_choices(s: Settings, *, also: Iterable[str] = ()) -> list[tuple[Option,
     theirs = written_options(usual)
     changed = {n: v for n, v in written_options(s, always).items() if n in always or v != theirs.get(n)}
     choices: list[tuple[Option, str | bool]] = []
-    for o in list_options().values():
-        value = s.get(o)
-        if o.key == "options":
+    stated, usually_stated = values(s), values(usual)
+    for key, o in list_options().items():
+        if key == "options":
             choices += _write_choice(o, changed)
-        elif o.key in always or value != usual.get(o):
-            choices += _write_choice(o, False if value is None and usual.get(o) is True else value)
+        elif key in always or stated.get(key) != usually_stated.get(key):
+            choices += _write_choice(o, s.get(o))
     return choices
 
 

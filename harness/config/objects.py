@@ -11,38 +11,18 @@ from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.options import Option, Pattern, Phrase
+from sunder.harness.common.options import Option
 from sunder.harness.config.fault_schedule import FaultScript
 from sunder.harness.config.registry import DATABASES, WORLDS, fitting, options_of_system
 from sunder.harness.config.settings import ALL, BUILT_IN, Settings
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.parameters import get_parameters
 from sunder.harness.core.spec.parts import Choices, Timing
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
 from sunder.nemeses.fault import FAMILY
 from sunder.nemeses.schedule import Schedule
 from sunder.workloads import WORKLOADS
-
-NUMBERS = (
-    "time_seconds",
-    "recovery_time_seconds",
-    "rounds",
-    "creeping_rot",
-    "unrestricted",
-    "file_system",
-    "rate",
-    "concurrency",
-    "keys",
-    "hold_seconds",
-    "preload_mb",
-    "outage_max_seconds",
-    "convergence_max_seconds",
-    "memory_max_mb",
-    "disk_max_mb",
-    "files_max",
-    "latency_max_seconds",
-)
-"""The fields that are the same in `Settings` and in `Test`."""
 
 
 @cache
@@ -87,30 +67,16 @@ def make_test(settings: Settings, schedule: Schedule | None = None, *, lean: boo
         world=make_world(settings),
         workload=WORKLOADS[settings.workload],
         faults=tuple(CUSTOM_FAULTS.get(name) or FAMILY[name] for name in settings.nemesis if name != ALL),
-        jitter=bool(settings.jitter),
-        dense=bool(settings.dense),
-        large_values=bool(settings.large_values),
-        failpoints=settings.failpoints or (),
-        fail_fast=bool(settings.fail_fast),
-        go_on_after=settings.go_on_after or (),
-        crashed_start=bool(settings.crashed_start),
-        synced_start=settings.synced_start is not False,
-        replace_broken_nodes=bool(settings.replace_broken_nodes),
         script=None if settings.faults is None else FaultScript(settings.faults),
         checkers=tuple(CHECKERS[name] for name in settings.checkers or ()),
-        alarm_lines=settings.alarm_lines or (),
-        known_lines=settings.known_lines or (),
-        known_errors=settings.known_errors or (),
-        waive=settings.waive or (),
         nemesis_interval_seconds=settings.nemesis_interval_seconds,
         seed=secrets.randbits(31) if settings.seed is None else settings.seed,
         date=settings.date or choose_date(),
-        reseed=settings.reseed or (),
         schedule=schedule,
         lean=lean,
         name=settings.title,
         config={"preset": settings.preset, "planted_bug": settings.planted_bug},
-        **{name: getattr(settings, name) for name in NUMBERS},
+        **get_parameters(settings),
     )
 
 
@@ -132,27 +98,13 @@ def make_settings(test: Test) -> Settings:
         nemesis=test.families,
         faults=test.script and test.script.text,
         checkers=test.checker_names or None,
-        alarm_lines=tuple(map(Pattern, test.alarm_lines)) or None,
-        known_lines=tuple(map(Pattern, test.known_lines)) or None,
-        known_errors=tuple(map(Phrase, test.known_errors)) or None,
-        waive=tuple(test.waive) or None,
         nemesis_interval_seconds=test.nemesis_interval_seconds
         or Timing.of(test.database).nemesis_interval_seconds,
         seed=test.seed,
         date=read_date(test.date) if test.world.sets_date else None,
-        reseed=tuple(test.reseed) or None,
-        jitter=test.jitter or None,
-        dense=test.dense or None,
-        large_values=test.large_values or None,
-        failpoints=tuple(map(Phrase, test.failpoints)) or None,
-        fail_fast=test.fail_fast or None,
-        go_on_after=tuple(map(Phrase, test.go_on_after)) or None,
-        crashed_start=test.crashed_start or None,
-        synced_start=None if test.synced_start else False,
-        replace_broken_nodes=test.replace_broken_nodes or None,
         of_world=tuple(sorted((each.key, value) for each, value in own if value not in (each.default, None))),
         **general,
-        **{name: getattr(test, name) for name in NUMBERS},
+        **get_parameters(test),
     )
 
 

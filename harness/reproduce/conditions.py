@@ -6,14 +6,18 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
+from sunder.harness.common.options import Option, without_unit
 from sunder.harness.config import configuration
-from sunder.harness.config.objects import read_tuning
+from sunder.harness.config.objects import make_test, read_tuning
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.spec.fault import CUSTOM_FAULTS
+from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import Action, Custom, Disruption, tag_of
+from sunder.nemeses.fault import DISRUPTIONS, FAULTS, Action, Custom, Disruption, tag_of
 from sunder.nemeses.first_start import FirstStartFault
+from sunder.nemeses.harm import TO_CLIENTS, Harm, read_harm
 from sunder.nemeses.schedule import Schedule
 
 _KILLS = ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", "stop")
@@ -28,14 +32,14 @@ MILDER = {
 """Maps a fault to the milder faults whose effects it includes. For example, a bug that needs a kill also
 shows after a power loss."""
 
-_ABSENCES = {"kill", "kill-at-failpoint", "pause", "hold-at-failpoint", "partition"}
-OUTAGES = frozenset({*_ABSENCES, "client", "network", "slow-disk", "throttle"})
-"""The faults that make a process slow or absent for a while. One bug often shows with any of them."""
+OUTAGE = Harm.DOWN | Harm.FROZEN | Harm.SLOW | Harm.CUT | Harm.LOSSY | TO_CLIENTS
+"""The harms that make a process slow or absent for a while. One bug often shows with any of them, so they are one effect."""
 
-OUTAGE = "outage"
+_RUN_OWN_CODE = ("stop", "new-address", "kill-in-first-start", "power-loss-in-first-start")
+"""These faults have the harm of a kill or a power loss, but reach code of the database that no other fault reaches."""
 
-UNSYNCED_START = "unsynced_start"
-LARGE_VALUES = "large_values"
+Effect = Harm | str
+"""What a bug needs of a fault: a harm that the fault declares, or the fault itself if no harm describes it."""
 
 KNOBS = "knobs"
 """The name for all internal constants of the built-in store, such as `merkle.BULK_MAX`."""
@@ -51,6 +55,8 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The other options that the user has chosen. They may change a guarantee, so they always stay."""
     protections: dict[str, tuple[str, ...]] = {}
     """The tuning options that make the database safer, each with the faults that it protects from."""
+    declared: dict[str, tuple[str, ...]] = {}
+    """The harm that each of the user's own faults declares. The commands that read a log may not load these faults."""
 
     @property
     def words(self) -> tuple[str, ...]:
@@ -68,13 +74,13 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return {name: value for name, value in self.tuning.items() if "." not in name}
 
     @property
-    def harms(self) -> set[str]:
-        """The faults, with one name for all that do the same harm.
+    def effects(self) -> set[Effect]:
+        """What the faults do. Faults with the same effect can stand for each other.
 
-        >>> sorted(Conditions(faults=("partition", "pause", "power-loss-at-failpoint")).harms)
-        ['outage', 'power-loss']
+        >>> Conditions(faults=("partition", "pause", "power-loss-at-failpoint")).effects == {OUTAGE, Harm.UNSYNCED_LOST}
+        True
         """
-        return {OUTAGE if each in OUTAGES else each.removesuffix("-at-failpoint") for each in self.faults}
+        return {each for name in self.faults for each in self._list_effects(name)}
 
     @property
     def implied(self) -> set[str]:
@@ -82,13 +88,21 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return {*self.faults, *(each for name in self.faults for each in MILDER.get(name, ()))}
 
     @property
-    def all_harms(self) -> set[str]:
-        """The harms of the implied faults. Most faults cause an outage too."""
-        return Conditions(faults=tuple(self.implied)).harms | ({OUTAGE} if self.faults else set[str]())
+    def possible_effects(self) -> set[Effect]:
+        """The implied faults, and their effects. Most faults cause an outage too."""
+        return {each for name in self.implied for each in (name, OUTAGE, *self._list_effects(name))}
+
+    def _list_effects(self, name: str) -> list[Effect]:
+        if (plain := name.removesuffix("-at-failpoint")) in _RUN_OWN_CODE:
+            return [plain]
+        harm = read_harm(self.declared.get(name, ()))
+        for tag in (name,) if name in (*MILDER, "hold-at-failpoint") else DISRUPTIONS.get(name, ()):
+            harm |= FAULTS[tag].harm
+        return [*(harm & ~OUTAGE)] or [OUTAGE if harm else name]
 
     def allow(self, bug: Conditions) -> bool:
         """Whether a run with these conditions has everything that a `bug` requires."""
-        has_all = bug.harms <= self.all_harms and bug.settings.keys() <= self.tuning.keys()
+        has_all = bug.effects <= self.possible_effects and bug.settings.keys() <= self.tuning.keys()
         return has_all and bug.options == self.options and not self.protect_from(bug)
 
     def protect_from(self, bug: Conditions) -> bool:
@@ -103,6 +117,7 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             tuning={name: value for name, value in self.tuning.items() if name in other.tuning},
             options=dict(sorted(self.options.items() & other.options.items())),
             protections=self.protections | other.protections,
+            declared={name: harm for name, harm in self.declared.items() if name in other.declared},
         )
 
 
@@ -125,22 +140,33 @@ def find_conditions(settings: Settings, schedule: Schedule) -> Conditions:
     preset = configuration.settings_of(configuration.defaults(settings.preset, settings.world)).options
     own = [pair for pair in configuration.screen_settings(settings).options if pair not in preset]
     tuning = {name: known[name].text(value) for name, value in sorted(read_tuning(schedule).items())}
-    if risks_first_files(settings, schedule):
-        tuning[UNSYNCED_START] = "true"
-    if settings.large_values and schedule.value_bytes_max != 0:
-        tuning[LARGE_VALUES] = "true"
+    for each in list_tuned(settings):
+        hardship = HARDSHIPS.get(each.field)
+        if hardship is None or hardship.applies(make_test(settings, schedule)):
+            name = name_condition(each.key)
+            tuning[name] = each.text(settings.get(each)) if name == each.key else "true"
+    faults = sorted(list_faults(schedule))
     return Conditions(
-        faults=tuple(sorted(list_faults(schedule))),
+        faults=tuple(faults),
         tuning=tuning,
         options={name: known[name].text(value) for name, value in own if not known[name].is_tuning},
-        protections={name: faults for name in read_tuning(schedule) if (faults := known[name].protects_from)},
+        protections={name: each for name in read_tuning(schedule) if (each := known[name].protects_from)},
+        declared={
+            name: tuple(fault.harm) for name in faults if (fault := CUSTOM_FAULTS.get(name)) and fault.harm
+        },
     )
 
 
-def risks_first_files(settings: Settings, schedule: Schedule) -> bool:
-    """Whether a power loss may destroy what the nodes wrote before the cluster had formed."""
-    loses_power = not {"power-loss", "power-loss-at-failpoint"}.isdisjoint(list_faults(schedule))
-    return loses_power and settings.synced_start is False
+def list_tuned(settings: Settings) -> list[Option]:
+    """Returns the settings of a run that shrinking may reset, apart from the options of its database."""
+    drawn = {field for field, each in HARDSHIPS.items() if each.one_in}
+    changed = (each for each in configuration.GENERAL.values() if settings.get(each) != each.default)
+    return [each for each in changed if each.is_tuning or each.field in drawn]
+
+
+def name_condition(key: str) -> str:
+    """Returns the name that a setting or an option has in `Conditions.tuning`."""
+    return {without_unit(field): each.condition for field, each in HARDSHIPS.items()}.get(key) or key
 
 
 def list_faults(schedule: Schedule) -> list[str]:

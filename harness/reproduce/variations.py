@@ -65,9 +65,9 @@ def _plan_run(settings: Settings, schedule: Schedule, method: Method) -> Setting
         jitter=settings.jitter or (is_dense and test.world.deterministic),
         rounds=0,
         faults=None,
-        reseed=None,
-        fail_fast=None,
-        go_on_after=None,
+        reseed=(),
+        fail_fast=False,
+        go_on_after=(),
     )
     configuration.validate(planned)
     return planned

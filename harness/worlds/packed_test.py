@@ -18,7 +18,7 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
 from sunder.nemeses.schedule import encode_schedule, load_schedule
 
-UNSAVED = "is_impatient", "tried_bytes_max", "trial_problem", "trial_saw_damage", "is_control_start"
+UNSAVED = "lean", "is_impatient", "tried_bytes_max", "trial_problem", "trial_saw_damage", "is_control_start"
 """The fields of a test that `make_test` cannot restore from the settings. `PackedTest` carries them separately."""
 
 
@@ -27,12 +27,7 @@ class PackedTest(msgspec.Struct, frozen=True):
 
     settings: Settings
     schedule: bytes
-    lean: bool
-    is_impatient: bool
-    tried_bytes_max: int | None
-    trial_problem: str
-    trial_saw_damage: bool
-    is_control_start: bool
+    unsaved: dict[str, Any]
 
     def unpack(self, remedy: str, classes: Iterable[Any] = ()) -> Test:
         """Loads the plugins, registers `classes`, and builds the test.
@@ -47,16 +42,13 @@ class PackedTest(msgspec.Struct, frozen=True):
         except UsageError as mistake:
             raise UsageError(f"{mistake}. {remedy}") from None
         schedule = load_schedule(self.schedule) if self.schedule else None
-        test = make_test(self.settings, schedule, lean=self.lean)
-        return label(replace(test, **{name: getattr(self, name) for name in UNSAVED}))
+        return label(replace(make_test(self.settings, schedule), **self.unsaved))
 
 
 def pack(test: Test) -> PackedTest:
     """Returns the test as plain data. Omits the parts of its schedule that the controller does not read."""
     schedule = b"" if test.schedule is None else encode_schedule(strip_config(test.schedule))
-    return PackedTest(
-        make_settings(test), schedule, test.lean, **{name: getattr(test, name) for name in UNSAVED}
-    )
+    return PackedTest(make_settings(test), schedule, {name: getattr(test, name) for name in UNSAVED})
 
 
 def move_inside(test: Test, inside: type[World], **more: Any) -> Test:

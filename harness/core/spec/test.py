@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from copy import copy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from typing import Any, ClassVar, Protocol, cast
 
 from sunder.checkers.guarantees import ResourceGuarantee
@@ -21,16 +21,17 @@ from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.declaration import describe_requests, find_replacement_family
 from sunder.harness.core.spec.fault import Fault
 from sunder.harness.core.spec.pace import DENSE, STEADY, Pace
+from sunder.harness.core.spec.parameters import Parameters
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
 from sunder.history.op import MAINTENANCE
-from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
 from sunder.machine.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.failpoint import PowerLossAtFailpoint
 from sunder.nemeses.first_start import FirstStartFault, PowerLossInFirstStart, choose_crashes
-from sunder.nemeses.process import Restart
+from sunder.nemeses.process import PowerLoss, Restart
+from sunder.nemeses.rotation import HARD_CRASHES
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
 
@@ -55,7 +56,7 @@ FAILOVER_ELECTIONS = 4
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)
-class Test:
+class Test(Parameters):
     """A database in a world, with the operations and the faults that it must survive. Pass it to `sunder.run`.
 
     A test can be run many times. Use `dataclasses.replace` to change it. Each field means the same as the option of
@@ -77,78 +78,13 @@ class Test:
     checkers: Sequence[type[Checker]] = ()
     """The checkers that judge the data, such as `sunder.CHECKERS["sessions"]` or a `sunder.Checker` of your own.
     By default, they follow from what the database guarantees."""
-    waive: Sequence[str] = ()
-    """The obligations that shall not count, such as `fault:clock`."""
-    alarm_lines: Sequence[str] = ()
-    """Regular expressions for log lines that fail the test, as in `sunder.Diagnostics`."""
-    known_lines: Sequence[str] = ()
-    """Regular expressions for single alarms that are known, as in `sunder.Diagnostics`."""
-    known_errors: Sequence[str] = ()
-    """Words of errors that clients may get without a fault, as in `sunder.Client`."""
-
-    time_seconds: float = 60.0
-    """How long clients send operations under faults. The checks between rounds, and a slow machine, add to this."""
-    recovery_time_seconds: float = 30.0
-    """How long the nodes may repair each other before the final reads."""
     nemesis_interval_seconds: float | None = None
     """The mean time between bursts of faults. By default, the database chooses it."""
-    rounds: int = 0
-    """The number of rounds into which `time_seconds` is divided. 1 is a classic Jepsen test, which examines the cluster only
-    at its end. With 0, most bursts of faults are a round of their own."""
-    dense: bool = False
-    """Whether faults are short and overlap, and clients send their requests in bursts around them, as in a campaign."""
-    jitter: bool = False
-    """Whether some messages between nodes are late, and some syncs are slow. It has no effect in real time."""
-    failpoints: Sequence[str] = ()
-    """The failpoints that faults at random failpoints prefer, such as `wal.*`."""
-    creeping_rot: bool = False
-    """Whether to damage the disks of all nodes one after another, and then restart all nodes."""
-    unrestricted: bool = False
-    """Whether faults may destroy every copy of a write."""
-    file_system: FileSystemName = DEFAULT_FILE_SYSTEM
-    """What a power loss may destroy on real nodes. `linux` loses whatever one of ext4, XFS and btrfs can lose. `ext4` is
-    kinder, and `posix` is harsher."""
-    synced_start: bool = True
-    """Whether the disks of real nodes are synced once after the cluster has formed."""
-    crashed_start: bool = False
-    """Whether a node crashes in its very first start, and is started again. Lockstep only."""
-    replace_broken_nodes: bool = False
-    """Whether a node that does not start after a round gets an empty disk, so that the run goes on. It cannot be valid then."""
-
-    rate: float = 100.0
-    """The operations per second, over all clients. With `math.inf`, clients make no pauses, as with `--rate max`."""
-    concurrency: int = 10
-    """The number of clients."""
-    keys: int = 10
-    hold_seconds: float = 0.0
-    """The maximum time for which clients hold a lock, or keep a transaction open."""
-    preload_mb: int = 0
-    """The amount of data to write before the first operation."""
-    large_values: bool = False
-    """Whether clients write some values as long text, up to the limit that the database declares, or that a trial finds."""
-    outage_max_seconds: float | None = None
-    """The maximum time for which a fault may leave all clients without service."""
-    convergence_max_seconds: float | None = None
-    """The maximum time from the last heal until the replicas agree."""
-    memory_max_mb: int | None = None
-    """The maximum memory of a node."""
-    disk_max_mb: int | None = None
-    """The maximum size of a node's data directory."""
-    files_max: int | None = None
-    """The maximum number of open files and sockets of a node."""
-    latency_max_seconds: float | None = None
-    """The maximum for the 99th percentile of the latency of a node's successful operations."""
-    fail_fast: bool = False
-    """Whether the first anomaly ends the run. Containers then stay as they are, until `sunder reap` removes them."""
-    go_on_after: Sequence[str] = ()
-    """The fingerprints of failures at which `fail_fast` does not stop a short run."""
 
     seed: int = field(default_factory=lambda: secrets.randbits(31))
     """Decides every random choice."""
     date: str = field(default_factory=choose_date)
     """The time in UTC at which the clocks begin in lockstep, such as `2027-01-15`. By default, the coming midnight."""
-    reseed: Sequence[tuple[float, int]] = ()
-    """Further seeds, each with the time in seconds from which it decides the operations and faults."""
 
     schedule: Schedule | None = None
     """The recorded operations and faults of an earlier run, which this test repeats."""
@@ -175,17 +111,7 @@ class Test:
     """The same test as plain data. The history keeps it, so that the run can be repeated."""
 
     def __post_init__(self) -> None:
-        for name in (
-            "faults",
-            "checkers",
-            "waive",
-            "reseed",
-            "failpoints",
-            "go_on_after",
-            "alarm_lines",
-            "known_lines",
-            "known_errors",
-        ):
+        for name in (each.name for each in fields(self) if each.default == ()):
             if not isinstance(getattr(self, name), list | tuple):
                 raise UsageError(f"{name} needs a list: write {name}=[...]")
         try:
@@ -231,9 +157,34 @@ class Test:
     @property
     def replacement_family(self) -> str:
         """The family of faults that replaces a broken node, or "" if this run replaces none."""
-        is_wanted = self.replace_broken_nodes and not self.unrestricted and len(self.nodes) > 2
-        is_possible = is_wanted and self.world.is_disposable and self.world.can_empty_disks(self.database)
+        return self._find_replacement_family() if self.replace_broken_nodes else ""
+
+    @property
+    def can_replace_nodes(self) -> bool:
+        """Whether `replace_broken_nodes` would have an effect."""
+        has_rounds = self.script is not None or self.has_own_rounds or self.rounds > 1
+        return has_rounds and bool(self._find_replacement_family())
+
+    def _find_replacement_family(self) -> str:
+        is_safe = not self.unrestricted and len(self.nodes) > 2
+        is_possible = is_safe and self.world.is_disposable and self.world.can_empty_disks(self.database)
         return find_replacement_family(self.database) if is_possible else ""
+
+    @property
+    def uses_file_system(self) -> bool:
+        """Whether real nodes may lose power after the cluster has formed."""
+        if self.world.simulated:
+            return False
+        if self.schedule:
+            return any(
+                isinstance(each.fault, PowerLoss | PowerLossAtFailpoint) for each in self.schedule.faults
+            )
+        return "power" in self.needed_families
+
+    @property
+    def draws_hard_crashes(self) -> bool:
+        """Whether the seed chooses the faults, and may end a node without warning."""
+        return not self.schedule and any(each in HARD_CRASHES for each in self.families)
 
     @property
     def possible_families(self) -> tuple[str, ...]:

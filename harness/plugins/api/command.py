@@ -84,7 +84,7 @@ def diff(
     other = configuration.resolve(
         flags | {"system": system, "options": options, "seed": tested.seed}, os.environ
     )
-    tested = replace(tested, waive=differences.read_accepted(accept) or None if accept else None)
+    tested = replace(tested, waive=differences.read_accepted(accept) if accept else ())
     other = replace(other, waive=OF_COMPARISON)
     try:
         screen.note(f"the reference, {system}, answers {plural.count(cases, 'case')}")

@@ -9,7 +9,7 @@ from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
-from sunder.harness.reproduce.conditions import covers, name_fault
+from sunder.harness.reproduce.conditions import covers, list_tuned, name_fault
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import FAULTS, Disruption, Settle, tag_of
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -101,15 +101,18 @@ def move_faults(schedule: Schedule, settings: Settings, nodes: tuple[str, ...]) 
     return replace(schedule, nodes=nodes, faults=faults, config=config)
 
 
-def list_tuning(schedule: Schedule) -> list[str]:
-    """Returns the options that shrinking may reset. Leaves out those that protect from a fault of the schedule."""
+def list_tuning(settings: Settings, schedule: Schedule) -> list[str]:
+    """Returns the settings and options that shrinking may reset. Leaves out those that protect from a fault of the schedule."""
     known, tags = options_of_system(schedule.system) or {}, {tag_of(each.fault) for each in schedule.faults}
-    return [name for name in read_tuning(schedule) if not covers(known[name].protects_from, tags)]
+    tuned = (*list_tuned(settings), *(known[name] for name in read_tuning(schedule)))
+    return [each.key for each in tuned if not covers(each.protects_from, tags)]
 
 
-def reset_tuning(schedule: Schedule, names: Collection[str]) -> Schedule:
-    """Gives these options their defaults."""
-    if not names:
-        return schedule
-    options = {name: value for name, value in schedule.config["options"].items() if name not in names}
-    return replace(schedule, config={**schedule.config, "options": options})
+def reset_tuning(settings: Settings, schedule: Schedule, names: Collection[str]) -> tuple[Settings, Schedule]:
+    """Gives these settings and options their defaults."""
+    reset = {each.key: each for each in list_tuned(settings) if each.key in names}
+    config = {key: value for key, value in schedule.config.items() if key not in reset}
+    if "options" in config:
+        config["options"] = {name: value for name, value in config["options"].items() if name not in names}
+    usual = replace(settings, **{each.field: each.default for each in reset.values()})
+    return usual, replace(schedule, config=config)

@@ -23,13 +23,7 @@ from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.core.spec.test import FAILOVER_ELECTIONS
 from sunder.harness.judging.prefix_judge import can_judge_early
-from sunder.harness.reproduce.conditions import (
-    LARGE_VALUES,
-    MILDER,
-    UNSYNCED_START,
-    list_faults,
-    risks_first_files,
-)
+from sunder.harness.reproduce.conditions import MILDER, list_faults, name_condition
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
@@ -238,7 +232,7 @@ def remove_most(
 
 
 def simplify_conditions(s: Shrinker) -> None:
-    """Removes whole kinds of faults, replaces the others with milder ones, and resets options."""
+    """Removes whole kinds of faults, replaces the others with milder ones, and resets settings."""
 
     def replace_kind(name: str, other: str) -> bool:
         return s.consider(edits.replace_kind(s.best, name, other), f"{other} instead of {name}")
@@ -249,26 +243,19 @@ def simplify_conditions(s: Shrinker) -> None:
     for name in list_faults(s.best):
         any(replace_kind(name, each) for each in MILDER.get(name, ()) if FAULTS[each].family not in refused)
     replace_kind("kill", "power-loss")  # one kind fewer, if the schedule has a power loss anyway
-    if risks_first_files(s.settings, s.best):
-        synced = replace(s.best, config={**s.best.config, "synced_start": True})
-        if not s.consider(synced, "a synced start", replace(s.settings, synced_start=True)):
-            s.needed_settings |= {UNSYNCED_START}
-    if s.settings.large_values:
-        short = replace(s.best, config={**s.best.config, LARGE_VALUES: False})
-        if not s.consider(short, "short values", replace(s.settings, large_values=False)):
-            s.needed_settings |= {LARGE_VALUES}
-    _reset_settings(s, edits.list_tuning(s.best))
+    _reset_settings(s, edits.list_tuning(s.settings, s.best))
 
 
 def _reset_settings(s: Shrinker, names: Sequence[str]) -> None:
-    """Resets these options at once, or else each half of them."""
-    if s.consider(edits.reset_tuning(s.best, names), "default settings"):
+    """Resets these settings at once, or else each half of them."""
+    settings, schedule = edits.reset_tuning(s.settings, s.best, names)
+    if s.consider(schedule, "default settings", settings):
         return
     if half := len(names) // 2:
         _reset_settings(s, names[:half])
         _reset_settings(s, names[half:])
     else:
-        s.needed_settings |= {*names}
+        s.needed_settings |= {*map(name_condition, names)}
 
 
 def remove_nodes(s: Shrinker) -> None:

@@ -32,9 +32,7 @@ def rank(settings: Settings, schedule: Schedule) -> tuple[int, ...]:
     """The order of simplicity: fewer events, fewer and milder kinds of faults, fewer settings and nodes, less detail, less time."""
     kinds = list_faults(schedule)
     harshness = sum(len(MILDER.get(each, ())) for each in kinds)
-    choices = (
-        len(edits.list_tuning(schedule)) + (settings.synced_start is False) + bool(settings.large_values)
-    )
+    choices = len(edits.list_tuning(settings, schedule))
     details = msgspec.json.encode([*(o.value for o in schedule.ops), *(f.fault for f in schedule.faults)])
     counts = len(schedule.events), len(kinds), harshness, choices, settings.nodes, len(details)
     return *counts, not schedule.fails_fast, len(schedule.keys) != 1, schedule.length_ns

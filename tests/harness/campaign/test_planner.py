@@ -13,7 +13,7 @@ from sunder.harness.campaign.budget import Budget
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
-from sunder.harness.campaign.workarounds import CRASHED_START, HARSH_FILE_SYSTEM, find_suspects
+from sunder.harness.campaign.workarounds import find_suspects
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import list_families
 from sunder.harness.judging.failure import Failure
@@ -60,7 +60,7 @@ def test_an_error_of_all_workloads_ends_them_all() -> None:
 def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
     failures = ((Failure("dynamo", "cart", "stale"), ""),)
     jobs = search(lambda job: replace(passes(job), verdict=Valid.INVALID, failures=failures), "lockstep")
-    assert [each.settings.go_on_after for each in jobs[:3]] == [None, ("cart/stale",), None]
+    assert [each.settings.go_on_after for each in jobs[:3]] == [(), ("cart/stale",), ()]
     assert jobs[2].settings.fail_fast
 
 
@@ -108,9 +108,9 @@ def test_an_error_that_only_a_crashed_start_has_had_is_avoided() -> None:
         settings=Settings(),
         verdict=Valid.HARNESS_ERROR,
         failures=((Failure("dynamo", "", "error"), ""),),
-        traits=(CRASHED_START, HARSH_FILE_SYSTEM),
+        traits=("a crashed start", "file systems harsher than ext4"),
     )
-    assert find_suspects([error]) == [CRASHED_START]
+    assert find_suspects([error]) == ["a crashed start"]
 
 
 def test_a_failure_that_needs_a_setting_costs_no_family() -> None:

@@ -25,6 +25,7 @@ from sunder.harness.cli.main import call, commands
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.judging import run_files
+from sunder.harness.results import run_folder
 from sunder.history.journal import read_text
 
 pytestmark = pytest.mark.usefixtures("fake")
@@ -390,16 +391,6 @@ def test_a_flag_that_has_gone_names_its_replacement(words: str, advice: str) -> 
     assert advice in refused(words.split())
 
 
-def test_the_former_name_of_a_setting_works_in_a_command_and_a_variable(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    printed(["run", "--seed", "1", "--set", "weather=true"])
-    assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is True
-    monkeypatch.setenv("SUNDER_WEATHER", "false")
-    printed(["run", "--seed", "1"])
-    assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is False
-
-
 ZONED_WORLD = """
 import dataclasses, sunder
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -419,9 +410,9 @@ def test_a_campaign_accepts_the_setting_of_a_world_that_it_loads_late() -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_a_file_may_have_the_former_name_of_a_setting() -> None:
-    Path("settings.yaml").write_text("weather: true")
-    printed(["run", "--seed", "1", "--config", "settings.yaml"])
-    assert read_yaml(LATEST / run_files.SETTINGS)["jitter"] is True
-    Path("campaign.yaml").write_text("{workloads: [cart], defaults: {weather: false}}")
-    printed(["campaign", "campaign.yaml", "--dry-run"])
+def test_only_a_saved_run_may_call_jitter_weather() -> None:
+    assert "unknown setting 'weather'" in refused(["run", "--set", "weather=true"])
+    printed(["run", "--seed", "1", "--set", "jitter=true"])
+    saved = LATEST / run_files.SETTINGS
+    saved.write_text(saved.read_text().replace('"jitter"', '"weather"'))
+    assert run_folder.read_run(LATEST).settings.jitter is True

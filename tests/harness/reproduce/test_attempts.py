@@ -232,7 +232,7 @@ def test_a_new_run_is_dense_if_it_has_faults_and_measures_no_times(
         is_dense,
         has_jitter,
         0,
-        None,
+        False,
     )
     assert run.time_seconds == (20 * make_test(settings).election_ns / 1e9 if settings.nemesis else 1)
 

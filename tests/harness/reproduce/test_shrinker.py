@@ -10,9 +10,11 @@ import pytest
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
+from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import shrinking
@@ -321,20 +323,22 @@ def test_other_keys_lose_their_operations_and_their_final_reads() -> None:
         assert s.best == make(1, keys=keys, fails_fast=fails_fast)
 
 
-def test_a_power_loss_gets_a_synced_start_if_the_failure_allows_it() -> None:
-    s, _ = start(whole := make(1, PowerLoss(N1)), lambda each: each.faults == whole.faults)
-    s.settings = replace(SETTINGS, synced_start=False)
-    passes.simplify_conditions(s)
-    assert s.settings.synced_start and s.best.config == {"synced_start": True}
-
-
 @pytest.mark.parametrize("is_needed", [True, False])
-def test_large_values_stay_only_if_the_failure_needs_them(is_needed: bool) -> None:
-    s, _ = start(make(1), lambda _: not is_needed)
-    s.settings = replace(SETTINGS, large_values=True)
+@pytest.mark.parametrize("field", [field for field, each in HARDSHIPS.items() if each.one_in])
+def test_a_drawn_setting_stays_only_if_the_failure_needs_it(field: str, is_needed: bool) -> None:
+    usual = replace(SETTINGS, world="lockstep")
+    drawn = replace(usual, **{field: HARDSHIPS[field].value})
+    whole = make(1, PowerLoss(N1), config=encode_settings(drawn))
+    s, _ = start(whole, lambda each: each.faults == whole.faults and (each == whole or not is_needed))
+    s.settings = drawn
     passes.simplify_conditions(s)
-    needs = ("large_values",) if is_needed else ()
-    assert find_conditions(s.settings, s.best).words == tuple(s.needed_settings) == needs
+    expected = drawn if is_needed else usual
+    assert getattr(s.settings, field) == getattr(expected, field)
+    assert s.best.config == encode_settings(expected)
+    assert bool(s.needed_settings) == is_needed
+    # A schedule has the crashes in a first start among its faults.
+    needs = () if field == "crashed_start" else s.needed_settings
+    assert find_conditions(s.settings, s.best).words == ("power-loss", *needs)
 
 
 @pytest.mark.parametrize(

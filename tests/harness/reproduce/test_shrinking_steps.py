@@ -294,7 +294,10 @@ def test_an_option_protects_from_a_fault_at_any_moment(
 ) -> None:
     monkeypatch.setitem(DATABASES.data, "tuned", Tuned)
     config = {"options": {"sync_interval": "always"}}
-    assert list_tuning(Schedule(system="tuned", config=config, faults=(TimedFault(0, fault),))) == tuning
+    assert (
+        list_tuning(Settings(), Schedule(system="tuned", config=config, faults=(TimedFault(0, fault),)))
+        == tuning
+    )
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import pytest
 from commands import python
 
 from sunder.harness.config.configuration import resolve
-from sunder.harness.config.variation import can_replace_nodes
+from sunder.harness.config.objects import make_test
 from sunder.history.journal import read_journal
 
 RUN = (
@@ -109,4 +109,4 @@ def test_a_replacement_does_not_make_a_run_valid_if_the_exit_was_expected(tmp_pa
 )
 def test_settings_say_whether_a_node_can_be_replaced(changed: dict[str, object], is_possible: bool) -> None:
     settings = resolve({"system": "etcd", "world": "lockstep", "nodes": 3, "nemesis": ("kill",), **changed})
-    assert can_replace_nodes(settings) == is_possible
+    assert make_test(settings).can_replace_nodes == is_possible

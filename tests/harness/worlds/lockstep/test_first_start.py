@@ -185,6 +185,5 @@ def test_one_job_in_five_has_a_crashed_start_unless_it_is_excluded_or_a_suspect(
     jobs = [draw_settings(replace(asked, seed=seed)) for seed in range(5)]
     assert sum(bool(each.crashed_start) for each in jobs) == count
     assert not any(
-        workarounds.apply_mild_workarounds(asked, each, [workarounds.CRASHED_START]).crashed_start
-        for each in jobs
+        workarounds.apply_mild_workarounds(asked, each, ["a crashed start"]).crashed_start for each in jobs
     )

@@ -8,6 +8,7 @@ import pytest
 from commands import python
 
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.reproduce.conditions import find_conditions
 from sunder.nemeses.process import PowerLoss
@@ -113,7 +114,10 @@ def test_shrinking_keeps_an_unsynced_start_only_if_the_bug_needs_it(tmp_path: Pa
 
 def test_an_unsynced_start_tells_a_bug_from_others() -> None:
     schedule = Schedule(faults=(TimedFault(0, PowerLoss(("n1",))),))
-    words = [find_conditions(resolve({"synced_start": each}), schedule).words for each in (True, False)]
+    words = [
+        find_conditions(Settings(world="lockstep", synced_start=each), schedule).words
+        for each in (True, False)
+    ]
     assert words == [("power-loss",), ("power-loss", "unsynced_start")]
 
 
