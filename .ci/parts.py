@@ -201,7 +201,7 @@ MEASURE = (
                 ),
             ),
             *(
-                f"PYTHONPATH={YIELD}/head/code-mistakes {each}"  # a run repeats only with the code that has made it
+                f"PYTHONPATH={YIELD}/head/code-mistakes/src {each}"  # a run repeats only with the code that has made it
                 for each in benchmarks(
                     f'bench_fixed.py "$CI_FOLDER/fixed" read-unconfirmed {YIELD}/head/read-unconfirmed-1/runs/kv/latest',
                     f"bench_hold.py runs/kv/latest --project {YIELD}/head/late-answer-confirms-1 "

@@ -15,6 +15,6 @@ if len(sys.argv) != 3 or sys.argv[1] not in BUGS or Path(sys.argv[2]).exists():
 copy = Path(sys.argv[2]) / "examples" / HERE.name
 apply(PLANTED_BUGS[sys.argv[1]], Path(sys.argv[2]))
 copy.mkdir(parents=True)
-for name in ("sunder.yaml", "node.json", "client.py"):
+for name in ("sunder.yaml", "node.json", "client.py", "package.py"):
     shutil.copy(HERE / name, copy)
 print(f"sunder run --plugin {copy / 'sunder.yaml'}")

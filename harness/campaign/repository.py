@@ -18,7 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.harness.campaign.records import Commit
-from sunder.harness.common import scratch, screen
+from sunder.harness.common import own_code, scratch, screen
 from sunder.harness.common.building import BuildFailed, make_environment, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_text
@@ -27,7 +27,6 @@ from sunder.harness.config.project.database import OF_ONE_NODE
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER
 from sunder.harness.config.settings import Settings
-from sunder.harness.planted_bugs.apply import top
 from sunder.harness.reproduce.executor import Build
 from sunder.harness.results.environment import find_revision
 from sunder.history.op import OWN_SYSTEMS
@@ -123,8 +122,8 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 def find_own_repository() -> Repository | None:
     """Returns sunder's own repository, which has the built-in databases, unless sunder does not run from a checkout."""
     # Tests and texts cannot cause a failure, and often conflict when a commit is taken out.
-    own = Repository(root=top(), paths=(".", ":!tests", ":!*.md"), checks=("checkers",))
-    return own if (top() / ".git").exists() else None
+    own = Repository(root=own_code.TOP, paths=(".", ":!tests", ":!*.md"), checks=("checkers",))
+    return own if own_code.is_checkout() else None
 
 
 def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:
@@ -197,7 +196,9 @@ class Checkout:
             self.has_built = True
             self._build(lent, is_late)
             yield Build(
-                variables={} if self.repository.build else {"PYTHONPATH": str(self.copy)},
+                variables={}
+                if self.repository.build
+                else {"PYTHONPATH": own_code.make_python_path(self.copy)},
                 plugins=tuple(map(self.locate, plugins.list_plugins())),
                 folder=self.locate("."),
                 stamp=uuid4().hex,

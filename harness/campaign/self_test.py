@@ -24,6 +24,7 @@ from sunder.harness.campaign.job import Job, name_run
 from sunder.harness.campaign.log import Log, NotWritten
 from sunder.harness.campaign.records import Effect, Outcome, Sabotaged, SelfTestPlan
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.own_code import TOP
 from sunder.harness.common.wording import mapping
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test, world_settings
@@ -265,7 +266,7 @@ def _can_plant(bug: str) -> bool:
     A change to the store may have removed the text that it replaces.
     """
     try:
-        apply.patch_sources(PLANTED_BUGS[bug], apply.top())
+        apply.patch_sources(PLANTED_BUGS[bug], TOP)
     except (apply.DoesNotApply, OSError):
         return False
     return True

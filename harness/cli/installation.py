@@ -6,12 +6,11 @@ import sys
 from importlib.metadata import distributions, version
 from pathlib import Path
 
-from sunder.harness.common import scratch, screen
+from sunder.harness.common import screen
 from sunder.harness.common.building import run_build
 from sunder.harness.common.errors import UsageError
 
 PACKAGE = "sunder-db"
-BUILD_SETTINGS = "[build]\nbuild_base = {0}\n[egg_info]\negg_base = {0}\n"
 
 
 def pin_sunder(folder: Path) -> str:
@@ -31,11 +30,7 @@ def pin_sunder(folder: Path) -> str:
     )
     words = ["pip", "wheel", "-q", "--no-deps", "-w", str(folder), source]
     try:
-        with scratch.folder("wheel") as work:  # otherwise, setuptools leaves its files in sunder's checkout
-            (settings := work / "setup.cfg").write_text(BUILD_SETTINGS.format(str(work).replace("%", "%%")))
-            run_build(
-                shlex.join(["env", f"DIST_EXTRA_CONFIG={settings}", sys.executable, "-m", *words]), Path.cwd()
-            )
+        run_build(shlex.join([sys.executable, "-m", *words]), Path.cwd())
     except UsageError:
         screen.note(f"packing failed: run `{shlex.join(words)}` before you use the workflow")
     return f"{folder}/sunder_db-*.whl"

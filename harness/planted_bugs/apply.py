@@ -2,7 +2,6 @@
 
 import hashlib
 import os
-import shutil
 import sys
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
@@ -10,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common import scratch
+from sunder.harness.common import own_code, scratch
 from sunder.harness.common.errors import MachineProblem
 
 PACKAGES = ("store", "timeline", "workloads")
@@ -21,12 +20,8 @@ VARIABLE = "SUNDER_VARIANT"
 
 MANIFEST = "variant.json"
 
-
-PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "sunder", "workloads")
-"""The folders of the checkout that contain sunder's code."""
-
 FROZEN = "SUNDER_FROZEN"
-"""The environment variable that holds the path to a copy of the code, which child processes use."""
+"""The environment variable that holds the path to a copy of the package, which child processes use."""
 
 REVISION = "revision"
 """The name of the file that contains the commit of the copied code."""
@@ -76,14 +71,9 @@ class Variant(msgspec.Struct, frozen=True):
 
     def environment(self, base: Mapping[str, str]) -> dict[str, str]:
         """Returns the environment `base` with one more variable. The variable makes a new Python process import the copy
-        (sunder/__init__.py).
+        (src/sunder/__init__.py).
         """
         return {**base, VARIABLE: self.directory}
-
-
-def top() -> Path:
-    """Returns the project's folder, which contains `store`, `harness` and the other packages."""
-    return Path(__file__).resolve().parents[2]
 
 
 def patch_sources(bug: PlantedBug, source: Path) -> dict[str, str]:
@@ -103,29 +93,15 @@ def patch_sources(bug: PlantedBug, source: Path) -> dict[str, str]:
 def apply(bug: PlantedBug, destination: Path, *, source: Path | None = None) -> Variant:
     """Copies the store to `destination` and adds the bug to the copy. If a patch does not fit, raises
     DoesNotApply and copies nothing."""
-    source = source or Path(os.environ.get(FROZEN) or top())
+    source = source or Path(os.environ.get(FROZEN) or own_code.TOP)
     texts = patch_sources(bug, source)
     for package in PACKAGES:
-        _copy(source / package, destination / package)
+        own_code.copy_folder(source / package, destination / package)
     for file, text in texts.items():
         (destination / file).write_text(text, "utf-8")
     variant = Variant(bug.name, bug.digest, str(destination))
     (destination / MANIFEST).write_bytes(msgspec.json.encode(variant))
     return variant
-
-
-def _copy(source: Path, destination: Path) -> None:
-    """Copies a folder of sunder's code. Raises MachineProblem if that is not possible, for example on a full disk."""
-    # Don't copy compiled files: Python could use them instead of the changed source.
-    ignored = shutil.ignore_patterns("__pycache__", "*.pyc")
-    try:
-        shutil.copytree(source, destination, symlinks=True, ignore=ignored)
-    except OSError as problem:
-        # `copytree` collects the errors of all files. The first one is enough.
-        why = problem.args[0][0][2] if isinstance(problem, shutil.Error) else problem
-        raise MachineProblem(
-            f"cannot copy the code of sunder ({why}): free some space, or set TMPDIR to another folder"
-        ) from None
 
 
 @contextmanager
@@ -134,16 +110,15 @@ def freeze_code(revision: str | None) -> Generator[None]:
 
     Does nothing outside a checkout.
     """
-    if not (top() / ".git").exists():
+    if not own_code.is_checkout():
         yield
         return
     with scratch.folder("frozen") as copy:
-        for part in PARTS:
-            _copy(top() / part, copy / part)
-        (copy / REVISION).write_text(revision or "")
+        package = own_code.copy_package(copy)
+        (package / REVISION).write_text(revision or "")
         path = os.pathsep.join(filter(None, (str(copy), os.environ.get("PYTHONPATH"))))
         before = {name: os.environ.get(name) for name in (FROZEN, "PYTHONPATH")}
-        os.environ.update({FROZEN: str(copy), "PYTHONPATH": path})
+        os.environ.update({FROZEN: str(package), "PYTHONPATH": path})
         try:
             yield
         finally:

@@ -15,12 +15,13 @@ from typing import Any
 
 import msgspec
 
+from sunder.harness.common import own_code
 from sunder.harness.common.building import make_environment
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import plugins
 from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS
-from sunder.harness.planted_bugs.apply import PARTS, REVISION, current, top
+from sunder.harness.planted_bugs.apply import REVISION, current
 from sunder.history import blocks, limits
 
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
@@ -87,9 +88,8 @@ def read_label(file: Path) -> dict[str, Any]:
 def build() -> OwnBuild:
     """Returns the version of this program, and a hash of its source code."""
     source = hashlib.sha256()
-    for part in PARTS:
-        for path in sorted((top() / part).rglob("*.py")):
-            source.update(str(path.relative_to(top())).encode() + b"\0" + path.read_bytes() + b"\0")
+    for name, file in own_code.list_modules().items():
+        source.update(name.encode() + b"\0" + file.read_bytes() + b"\0")
     return OwnBuild(
         version=versions().get("sunder-db", "unknown"),
         source=source.hexdigest()[:8],
@@ -138,11 +138,11 @@ def revision() -> str | None:
 
     Outside a checkout, returns the version of the installed package, such as `0.1.0`, if there is one.
     """
-    if (top() / REVISION).is_file():
-        return (top() / REVISION).read_text() or None
-    if not (top() / ".git").exists():
+    if (own_code.TOP / REVISION).is_file():
+        return (own_code.TOP / REVISION).read_text() or None
+    if not own_code.is_checkout():
         return versions().get("sunder-db")
-    return find_revision(top())
+    return find_revision(own_code.TOP)
 
 
 def find_revision(folder: Path) -> str | None:

@@ -21,7 +21,6 @@ from typing import Any
 
 sys.path[:0] = [
     str(Path(__file__).parents[1] / "support"),
-    str(Path(__file__).parents[2]),
     str(Path(__file__).parents[1] / "store"),
 ]
 

@@ -9,14 +9,10 @@ of the metrics is lower. Runs with and without metrics alternate, and the result
 from __future__ import annotations
 
 import statistics
-import sys
-from pathlib import Path
 from time import monotonic_ns, perf_counter, process_time
 from timeit import repeat
 from typing import Any
 from unittest import mock
-
-sys.path.insert(0, str(Path(__file__).parents[2]))
 
 from sunder.harness.core.samples import parse_metrics
 from sunder.harness.worlds.simulator.simulation import SimWorld

@@ -13,15 +13,11 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).parents[2]
-sys.path[1:1] = [str(ROOT)]
+import redis
 
-import redis  # noqa: E402
-
-import sunder  # noqa: E402
+import sunder
 
 BARE_SECONDS = 5.0
 GOAL = 0.8

@@ -22,6 +22,8 @@ from tempfile import TemporaryDirectory
 import uvloop
 from bench_http import PATIENT, NodeProcesses, measure, requests, scattered
 
+from sunder.harness.common.own_code import make_python_path
+
 ROOT = Path(__file__).parents[2]
 BASELINE = Path(__file__).with_name("baseline")
 TURNS = 5
@@ -40,9 +42,9 @@ class Revision:
 
     def __init__(self, folder: Path) -> None:
         # Without PYTHONSAFEPATH, Python would prefer the code in the current directory.
-        self._environment = {**os.environ, "PYTHONPATH": str(folder), "PYTHONSAFEPATH": "1"}
+        self._environment = {**os.environ, "PYTHONPATH": make_python_path(folder), "PYTHONSAFEPATH": "1"}
         # Before 21 December 2026, the parts of sunder were top-level packages.
-        self._one_package = (folder / "sunder").exists()
+        self._one_package = Path(make_python_path(folder), "sunder").exists()
 
     def cpu_ms(self, arguments: str, folder: str) -> float:
         """Runs a command of sunder in this folder. Returns its CPU time."""

@@ -41,7 +41,7 @@ def run(tmp_path: Path, before: str = "", **places: str) -> list[str]:
     done = subprocess.run(
         [sys.executable, "-B", "-W", "error", str(script)],
         env={k: v for k, v in os.environ.items() if k != "NUMBA_CACHE_DIR"}
-        | {"PYTHONPATH": os.pathsep.join([str(Path(__file__).parents[2]), *filter(None, sys.path)])}
+        | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))}
         | places,
         capture_output=True,
         text=True,

@@ -6,12 +6,10 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, ClassVar
 
 import msgspec
 import pytest
-from commands import python
 
 import sunder
 from sunder.databases import Dynamo, Etcd, Txdb
@@ -284,19 +282,3 @@ def test_a_simulated_run_loads_no_code_for_real_nodes() -> None:
         for name in loaded
         if name.endswith((".compose", ".provider", ".nodes.running", "docker", "paramiko"))
     ] == []
-
-
-@pytest.mark.slow
-def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path) -> None:
-    (tmp_path / "sunder").symlink_to(Path(__file__).parents[2])
-    script = (
-        "import sunder; from sunder.workloads import REGISTER; print(sunder.Test.__name__, sunder.__file__)"
-    )
-    done = python("-c", script, at=tmp_path, PYTHONPATH="")
-    assert done.stdout == f"Test {tmp_path}/sunder/sunder/__init__.py\n", done.stderr
-
-
-def test_pytest_can_import_a_clone_whose_name_is_no_identifier() -> None:
-    """In a folder such as `sunder-main`, pytest imports the topmost `__init__.py` as the module `__init__`."""
-    done = python("-c", "import __init__", at=Path(__file__).parents[2])
-    assert done.returncode == 0, done.stderr

@@ -4,13 +4,19 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 import zipfile
 from pathlib import Path
 
 import pytest
+from building import program_of
 from commands import python
 from unpublished import HUNT, needs_hunt, traces, traces_in
 
+from sunder.harness.campaign.repository import Checkout, Repository, git
+from sunder.harness.common import own_code
+from sunder.harness.databases.dynamo.database import Dynamo
+from sunder.harness.worlds.nodes.program import CODE
 from sunder.store import versions
 
 TOP = Path(__file__).resolve().parents[2]
@@ -18,6 +24,49 @@ TOP = Path(__file__).resolve().parents[2]
 
 def test_modules_load_from_the_paths_that_git_and_debuggers_know() -> None:
     assert versions.__file__ == str(TOP / "store" / "versions.py")
+
+
+def test_the_build_and_the_type_check_have_each_part_that_has_a_link() -> None:
+    tools, parts = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"], own_code.list_parts()
+    assert tools["pyright"]["include"] == ["src/sunder", *(f"src/sunder/{part}" for part in parts)]
+    build = tools["hatch"]["build"]
+    folders = {part: f"sunder/{part}" for part in (*parts, "docs", "examples")}
+    assert build["targets"]["wheel"]["sources"] == {"src/sunder": "sunder", **folders}
+    assert {*build["only-include"]} == {"src/sunder", *folders}
+
+
+def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path) -> None:
+    (tmp_path / "sunder").symlink_to(TOP)
+    done = python("-c", "import sunder.store; print(sunder.run.__name__)", at=tmp_path, PYTHONPATH="")
+    assert done.stdout == "run\n", done.stderr
+
+
+@pytest.mark.parametrize("package", ["src/sunder", "sunder"])
+def test_the_search_for_a_guilty_commit_runs_the_code_of_each_commit(package: str, tmp_path: Path) -> None:
+    """Old commits have the package at the top. Git leaves a folder behind if it has bytecode."""
+    root, copy = tmp_path / "repository", tmp_path / "copy"
+    for folder in (root / package, copy):
+        folder.mkdir(parents=True)
+    (root / package / "__init__.py").write_text("print('the code of the commit')")
+    for words in ("init", "add .", "-c user.name=A -c user.email=a@example.org commit -m first"):
+        git(root, *words.split())
+    checkout = Checkout(Repository(root=root), copy)
+    (copy / "src/sunder/__pycache__").mkdir(parents=True)
+    with checkout.at("HEAD", (), lambda: False) as build:
+        done = python("-c", "import sunder", at=tmp_path, **build.variables)
+    assert done.stdout == "the code of the commit\n"
+
+
+def test_a_node_runs_its_own_copy_of_the_store_although_sunder_is_installed(tmp_path: Path) -> None:
+    program = program_of(Dynamo(), "n1", {"n1": "10.0.0.1"})
+    for name, content in {
+        **program.files,
+        **dict.fromkeys(f"{each}/__init__.py" for each in program.trees),
+    }.items():
+        (file := tmp_path / name.lstrip("/")).parent.mkdir(parents=True, exist_ok=True)
+        file.write_bytes(content or b"")
+    script = "import sunder.store; print(sunder.store.__file__)"
+    assert python("-c", script, at=tmp_path, PYTHONPATH=f"{tmp_path}{CODE}").stdout.startswith(str(tmp_path))
 
 
 def tracked() -> list[str]:
@@ -74,17 +123,11 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
     if HUNT.is_dir():
         assert traces_in(built / "installed") == []
         assert traces_in(built / "source") == []
-    modules = {
-        f
-        for f in tracked()
-        if f.endswith(".py")
-        and not f.startswith(
-            (".ci/", "tests/", "hunt/", "docs/", "examples/", "sunder/", "setup.py", "__init__.py")
-        )
-    }
-    assert modules <= {
-        str(f.relative_to(built / "installed/sunder")) for f in built.glob("installed/sunder/**/*.py")
-    }
+    installed = built / "installed/sunder"
+    files = {str(each.relative_to(installed)) for each in installed.rglob("*") if each.is_file()}
+    folders = tuple(f"{each}/" for each in (*own_code.list_parts(), "docs", "examples"))
+    wanted = {each for each in tracked() if each.startswith(folders)} | {*own_code.list_modules()}
+    assert files == {each for each in wanted if not each.startswith(("docs/images/", "docs/site/"))}
     done = run_installed("run --time 1s --nemesis none", built)
     assert done.stdout.startswith("VALID"), done.stderr
     named = {
@@ -96,6 +139,5 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
     assert {"ssh", "your-database"} <= named
     for page in named:
         assert list(built.glob(f"installed/sunder/docs/*/{page}.md")), f"`sunder docs {page}` fails"
-    assert (built / "installed/sunder/examples/bugs/postgres.py").is_file()
     shown = run_installed("docs ssh", built)
     assert shown.stdout == (TOP / "docs" / "guides" / "ssh.md").read_text("utf-8")

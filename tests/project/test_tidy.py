@@ -14,6 +14,7 @@ import sunder
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.cli.commands.docs import list_pages
 from sunder.harness.cli.main import commands
+from sunder.harness.common.own_code import list_parts
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
@@ -23,7 +24,7 @@ from sunder.registry import Registry
 from sunder.workloads import WORKLOADS
 
 ROOT = Path(__file__).parents[2]
-ROOMS = ("harness", "lockstep", "machine", "workloads", "checkers", "timeline", "nemeses", "history", "store")
+ROOMS = list_parts()
 
 SHOWN = (".py", ".js", ".sh", ".txt", ".yaml")
 """The types of files with texts that users see."""
@@ -100,10 +101,9 @@ def test_every_documented_option_exists() -> None:
 
 
 def test_every_top_level_package_is_in_the_import_contracts() -> None:
-    packages = {p.parent.name for p in (ROOT / "sunder").glob("*/__init__.py")}
     contracts = tomllib.loads((ROOT / ".ci/imports.toml").read_text())["tool"]["importlinter"]["contracts"]
     layers = {word.strip() for layer in contracts[0]["layers"] for word in layer.split("|")}
-    assert packages == set(ROOMS) == layers
+    assert set(ROOMS) == layers
 
 
 def test_every_file_is_imported() -> None:

@@ -17,6 +17,8 @@ from sunder.harness.common import exits
 
 TESTS = Path(__file__).parents[1]
 ROOT = TESTS.parent
+SOURCE = ROOT / "src"
+"""The folder from which Python imports the checkout's sunder."""
 
 
 class Printed(NamedTuple):
@@ -59,7 +61,7 @@ def environment(**variables: str) -> dict[str, str]:
         for name, value in os.environ.items()
         if not name.startswith(("SUNDER_", "PYTEST_ADDOPTS"))
     }
-    return {**bare, "PYTHONPATH": str(ROOT), **variables}
+    return {**bare, "PYTHONPATH": str(SOURCE), **variables}
 
 
 def a_year_later(folder: Path) -> dict[str, str]:
@@ -72,7 +74,7 @@ def a_year_later(folder: Path) -> dict[str, str]:
         "    now = staticmethod(lambda zone: datetime.datetime.now(zone) + datetime.timedelta(365))\n"
         "dates.datetime = Later\n"
     )
-    return {"PYTHONPATH": f"{ROOT}{os.pathsep}{site}"}
+    return {"PYTHONPATH": f"{SOURCE}{os.pathsep}{site}"}
 
 
 def python(*arguments: str | Path, at: Path, **variables: str) -> subprocess.CompletedProcess[str]:

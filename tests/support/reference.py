@@ -16,12 +16,12 @@ from markdown_table import table
 from sunder.checkers.health.excuses import TABLE
 from sunder.harness.cli.main import commands
 from sunder.harness.cli.settings_options import WithSettings
+from sunder.harness.common.own_code import TOP
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.core.spec.database import list_options
 from sunder.harness.databases.dynamo import rare_branches
-from sunder.harness.planted_bugs.apply import top
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.results.report.glossary import TERMS
 from sunder.nemeses.fault import Custom, Disruption, tag_of
@@ -129,7 +129,7 @@ def constants() -> str:
 
 def decisions() -> str:
     """Returns a Markdown list of the design decisions."""
-    pages = sorted(page for page in (top() / "docs" / "decisions").glob("*.md") if page.stem != "README")
+    pages = sorted(page for page in (TOP / "docs" / "decisions").glob("*.md") if page.stem != "README")
     titles = (page.read_text("utf-8").splitlines()[0].removeprefix("# ") for page in pages)
     return "\n".join(f"* [{title}]({page.name})" for title, page in zip(titles, pages, strict=True))
 
@@ -175,12 +175,12 @@ def remove_generated(text: str) -> str:
 
 def pages() -> list[Path]:
     """Returns the pages with generated tables."""
-    return [top() / "docs" / name for name in PAGES]
+    return [TOP / "docs" / name for name in PAGES]
 
 
 if __name__ == "__main__":
     for page in pages():
         page.write_text(rewritten(page.read_text("utf-8")), "utf-8")
-        sys.stderr.write(f"wrote {page.relative_to(top())}\n")
-    (top() / "docs" / "reference" / schema.FILE).write_bytes(schema.written())
+        sys.stderr.write(f"wrote {page.relative_to(TOP)}\n")
+    (TOP / "docs" / "reference" / schema.FILE).write_bytes(schema.written())
     sys.stderr.write(f"wrote docs/reference/{schema.FILE}\n")

@@ -17,9 +17,10 @@ import msgspec
 from other_process import run_each
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.common.own_code import TOP
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config.configuration import resolve
-from sunder.harness.planted_bugs.apply import PlantedBug, top
+from sunder.harness.planted_bugs.apply import PlantedBug
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.history import plural
 
@@ -90,4 +91,4 @@ def write(scores: Sequence[Score], folder: Path) -> None:
 
 if __name__ == "__main__":
     with ThreadPoolExecutor(count_cores()) as threads:
-        write([*threads.map(score, PLANTED_BUGS.values())], top())
+        write([*threads.map(score, PLANTED_BUGS.values())], TOP)

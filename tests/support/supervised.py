@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from commands import ROOT
+from commands import ROOT, SOURCE
 
 from sunder import lockstep
 from sunder.harness.common import scratch
@@ -36,7 +36,7 @@ def supervise(
     mounts += [Mount(cache, (cache,))] if (cache := sys.pycache_prefix) and os.path.isdir(cache) else []
     environment = {
         "PATH": os.defpath,
-        "PYTHONPATH": str(ROOT),
+        "PYTHONPATH": str(SOURCE),
         "PYTHONPYCACHEPREFIX": cache or "",
         **variables,
     }

@@ -8,7 +8,7 @@ import click
 
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import refuse_unknown
-from sunder.harness.planted_bugs.apply import top
+from sunder.harness.common.own_code import TOP
 
 
 def shorten_name(path: str) -> str:
@@ -23,8 +23,8 @@ def shorten_name(path: str) -> str:
 def list_pages() -> dict[str, Path]:
     """Returns the pages and the examples by name."""
     patterns = ("docs/*.md", "docs/*/*.md", "docs/*/*.json", "examples/**/*")
-    files = sorted(file for pattern in patterns for file in top().glob(pattern) if file.is_file())
-    return {shorten_name(file.relative_to(top()).as_posix()): file for file in files}
+    files = sorted(file for pattern in patterns for file in TOP.glob(pattern) if file.is_file())
+    return {shorten_name(file.relative_to(TOP).as_posix()): file for file in files}
 
 
 @click.command()

@@ -260,6 +260,8 @@ class Dynamo(Database, Simulated):
         upgrade_to = self.releases.upgrade_to
         return {
             CONFIG: msgspec.json.encode(self.config(node.name, peers)),
+            # Without this file, Python would prefer a sunder that is installed on the node's machine.
+            **{f"{code}/sunder/__init__.py": b"" for code in ((CODE, NEXT) if upgrade_to else (CODE,))},
             # If the run has a planted bug, `store` is the copy with this bug.
             f"{CODE}/sunder/store": Path(store.__file__).parent,
             **({f"{NEXT}/sunder/store": Path(upgrade_to) / "store"} if upgrade_to else {}),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Mapping
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
@@ -12,11 +13,11 @@ from msgspec.json import encode
 from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
+from sunder.harness.common import own_code
 from sunder.harness.planted_bugs.apply import FROZEN
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.lockstep import BYTECODE, End
 
-OWN_FOLDER = os.path.join(Path(__file__).resolve().parents[3], "")
 PACKAGE = re.compile(r".*/(?:site-packages|dist-packages|sunder/site)/([^/.-]+)|.*/lib/(python[\d.]+)/")
 JAVA = re.compile(r"(/usr/lib/jvm/[^/]+)/|.*\.jar$")
 IRRELEVANT = re.compile(
@@ -43,7 +44,7 @@ def list_variables() -> dict[str, str]:
     paths = [
         each
         for each in kept.pop("PYTHONPATH", "").split(os.pathsep)
-        if each not in ("", os.environ.get(FROZEN))
+        if each not in ("", os.path.dirname(os.environ.get(FROZEN, "")))
     ]
     kept |= {"PYTHONPATH": os.pathsep.join(paths)} if paths else {}
     kept |= {"TMPDIR": "/run/tmp", "PYTHONHASHSEED": "0", "PYTHONPYCACHEPREFIX": BYTECODE}
@@ -94,17 +95,18 @@ def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:
     }
 
 
+@cache
+def _list_own_folders() -> tuple[str, ...]:
+    folders = (own_code.PACKAGE.resolve(), *(own_code.TOP / part for part in own_code.list_parts()))
+    return tuple(f"{each}/" for each in folders)
+
+
 def _name_group(path: str) -> str:
     if package := PACKAGE.match(path):
         return f"the Python package {package[1]}" if package[1] else package[2]
     if java := JAVA.match(path):
         return java[1] or f"the jars in {os.path.dirname(path)}"
-    own = os.path.realpath(path).startswith(OWN_FOLDER)
-    if (
-        own
-        and re.search(r"/(checkers|harness|history|lockstep|machine|nemeses|store|sunder|workloads)/", path)
-        and "/tests/" not in path
-    ):
+    if os.path.realpath(path).startswith(_list_own_folders()):
         return "sunder"
     return str(Path(path).relative_to(Path.cwd())) if Path(path).is_relative_to(Path.cwd()) else path
 

@@ -14,9 +14,9 @@ from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 import yaml
-from commands import ROOT, environment
+from commands import environment
 
-from sunder.harness.planted_bugs.apply import PARTS
+from sunder.harness.common.own_code import copy_package
 
 HERE = Path(__file__).parent
 
@@ -43,8 +43,7 @@ class Ended(NamedTuple):
 @cache
 def copy_sunder(folder: Path) -> Path:
     """Makes a copy outside git. In a checkout, each campaign would copy and compile the code anew."""
-    for part in PARTS:
-        shutil.copytree(ROOT / part, folder / part, symlinks=True)
+    copy_package(folder)
     return folder
 
 

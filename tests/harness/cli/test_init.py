@@ -53,14 +53,10 @@ def test_it_guesses_from_the_files_of_the_repository(
 
 
 @pytest.mark.slow
-def test_packing_sunder_leaves_nothing_in_its_checkout(workdir: Path, origin: Path) -> None:
-    (checkout := workdir / "checkout").mkdir()
-    (checkout / "setup.py").write_text(
-        "import setuptools; setuptools.setup(name='sunder-db', py_modules=['setup'])"
-    )
-    origin.write_text(json.dumps({"url": checkout.as_uri(), "dir_info": {}}))
+def test_sunder_packs_itself_if_it_comes_from_a_checkout(workdir: Path, origin: Path) -> None:
+    origin.write_text(json.dumps({"url": ROOT.as_uri(), "dir_info": {}}))
     printed(["init"])
-    assert [*Path(".github").glob("sunder_db-*.whl")] and os.listdir(checkout) == ["setup.py"]
+    assert [*Path(".github").glob("sunder_db-*.whl")]
 
 
 def test_it_overwrites_nothing(workdir: Path) -> None:

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 import pytest
-from commands import ROOT, printed
+from commands import SOURCE, printed
 from waiting import wait_for
 
 from sunder.harness.common import processes, scratch
@@ -27,7 +27,7 @@ def room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A separate directory for temporary folders, also for child processes."""
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setenv("PYTHONPATH", str(SOURCE))
     monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
     return tmp_path
 

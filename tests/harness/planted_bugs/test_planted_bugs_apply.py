@@ -5,7 +5,6 @@ the patched code.
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +13,7 @@ import pytest
 from commands import python
 from other_process import run_each
 
+from sunder.harness.common import own_code
 from sunder.harness.config.configuration import REGISTRIES, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.planted_bugs import apply
@@ -80,11 +80,11 @@ def test_a_patch_that_does_not_fit_is_refused_before_anything_is_copied(
 
 @pytest.mark.parametrize("name", list(PLANTED_BUGS))
 def test_every_planted_bug_applies_to_the_current_store(name: str) -> None:
-    texts = apply.patch_sources(PLANTED_BUGS[name], apply.top())
+    texts = apply.patch_sources(PLANTED_BUGS[name], own_code.TOP)
     assert texts
     for file, text in texts.items():
         assert file.split("/")[0] in apply.PACKAGES, "other files are not copied"
-        assert text != (apply.top() / file).read_text()
+        assert text != (own_code.TOP / file).read_text()
         compile(text, file, "exec")
 
 
@@ -132,13 +132,10 @@ def test_a_run_with_a_planted_bug_says_so_in_its_folder(tmp_path: Path) -> None:
 def test_a_change_of_the_code_does_not_reach_a_running_campaign(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    code = tmp_path / "checkout"
-    for part in apply.PARTS:
-        shutil.copytree(
-            apply.top() / part, code / part, symlinks=True, ignore=shutil.ignore_patterns("__pycache__")
-        )
+    code = own_code.copy_package(tmp_path)
     (code / ".git").mkdir()
-    monkeypatch.setattr(apply, "top", lambda: code)
+    monkeypatch.setattr(own_code, "TOP", code)
+    monkeypatch.setattr(own_code, "PACKAGE", code)
     where = [
         sys.executable,
         "-P",

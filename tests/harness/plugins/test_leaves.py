@@ -36,7 +36,7 @@ def test_sunder_works_without_all_leaves_and_no_longer_knows_them(tmp_path: Path
         return done.stdout
 
     (tmp_path / "sunder").mkdir()
-    for each in (ROOT / "sunder").iterdir():
+    for each in (ROOT / "src/sunder").iterdir():
         link(each.resolve(), tmp_path / "sunder" / each.name, LEAVES)
     (tmp_path / "campaign.yaml").write_text(CAMPAIGN)
     assert "INVALID  set_full" in call("run --plant lww-wall-clock --time 5s --seed 1", 1)

@@ -14,14 +14,14 @@ from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict
 from sunder.harness.cli.main import call
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.own_code import TOP
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Attempts, Result
-from sunder.harness.planted_bugs.apply import top
 from sunder.harness.results import output, run_folder
 from sunder.harness.results.recording import Recording
 
-DOCS = top() / "docs" / "reference"
+DOCS = TOP / "docs" / "reference"
 SCHEMA: dict[str, Any] = msgspec.json.decode((DOCS / schema.FILE).read_bytes())
 
 

@@ -16,7 +16,7 @@ import docker.errors
 import docker.types
 import msgspec
 
-from sunder.harness.common import processes, scratch, screen
+from sunder.harness.common import own_code, processes, scratch, screen
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
@@ -46,7 +46,6 @@ from sunder.harness.worlds.packed_test import pack
 
 PROGRAM = "sunder.harness.worlds.containers.controller.inside"
 
-PARTS = ("checkers", "harness", "history", "lockstep", "machine", "nemeses", "store", "timeline", "workloads")
 
 SOCKET = LOCAL.removeprefix("unix://")
 
@@ -158,11 +157,7 @@ def _ask(job: messages.Job, tell: Callable[[Event], object], system: str, shared
 
 def _copy_code(folder: Path) -> None:
     """Copies the code that this process has imported, with its planted bug. The engine may not see the original."""
-    package, ignored = folder / "sunder", shutil.ignore_patterns("__pycache__")
-    for part in PARTS:
-        shutil.copytree(import_module(f"sunder.{part}").__path__[0], package / part, ignore=ignored)
-    for file in Path(str(import_module("sunder").__file__)).parent.glob("*.py"):
-        shutil.copy(file, package)
+    own_code.copy_package(folder, import_module("sunder").__path__)
     # The name of the node image depends on the declared requirements.
     declared = "".join(f"Requires-Dist: {line}\n" for line in metadata.requires("sunder-db") or ())
     (folder / "sunder_db.dist-info").mkdir()

@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 
 import pytest
 from building import build_world
-from commands import printed
+from commands import SOURCE, printed
 from containers import node_image
 from docker_nodes import ROOT, docker_engine
 from foreign_image import IMAGE, Client, Tiny, build
@@ -357,7 +357,7 @@ def test_running_containers_are_healed_after_the_harness_was_killed(
     harness = subprocess.Popen(
         [sys.executable, "-c", "from sunder.harness.cli.main import main; main()", *words, "--time", "60s"],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        env={**os.environ, "PYTHONPATH": str(SOURCE)},
     )
     try:
         wait_for(lambda: [state(name) for name in running] == [(False, False), (True, True), (True, False)])

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from commands import ROOT, environment
+from commands import ROOT, SOURCE, environment
 from containers import needs_compose, node_image
 from docker_nodes import docker_engine
 from waiting import wait_for
@@ -41,7 +41,7 @@ def start(*arguments: str, at: Path, hide: tuple[str, ...], **variables: str) ->
     return subprocess.Popen(
         [*hide, sys.executable, "-m", "sunder", *arguments],
         cwd=at,
-        env=environment(PYTHONPATH=f"{ROOT}:{at / 'site'}", COLUMNS="300", **variables),
+        env=environment(PYTHONPATH=f"{SOURCE}:{at / 'site'}", COLUMNS="300", **variables),
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 from building import build_world
-from commands import ROOT, environment, printed, python
+from commands import ROOT, SOURCE, environment, printed, python
 from containers import node_image
 from docker_nodes import docker_engine
 from foreign_image import Client, build
@@ -391,7 +391,7 @@ def count_breakpoints(pid: str) -> int:
 @pytest.mark.docker
 @pytest.mark.usefixtures("images")
 def test_no_breakpoint_and_no_tracer_stay_after_the_harness_was_killed() -> None:
-    paths = environment(PYTHONPATH=f"{ROOT}:{ROOT / 'tests/support'}")
+    paths = environment(PYTHONPATH=f"{SOURCE}:{ROOT / 'tests/support'}")
     with subprocess.Popen(
         [sys.executable, "-c", ARMS], env=paths, stdout=subprocess.PIPE, text=True
     ) as harness:

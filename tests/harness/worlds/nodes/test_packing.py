@@ -10,7 +10,6 @@ from sunder.harness.worlds.nodes.provider import pack
 
 
 def test_a_linked_folder_is_packed_with_its_files(tmp_path: Path) -> None:
-    # In a checkout, the folder sunder/store is a symbolic link.
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / "node.py").write_text("x = 1\n")
     (tmp_path / "link").symlink_to("store")

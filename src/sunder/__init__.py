@@ -95,12 +95,10 @@ if TYPE_CHECKING:
     from sunder.workloads.workload import Declaration as Declaration
     from sunder.workloads.workload import Workload as Workload
 
-# In a checkout, `store` and the other parts are symbolic links in this folder. Import them from their real paths,
-# because git and the breakpoints of debuggers use those paths.
-if os.path.islink(os.path.join(__path__[0], "store")) or not os.path.isdir(
-    os.path.join(__path__[0], "store")
-):
-    __path__.insert(0, os.path.dirname(__path__[0]))
+# In a checkout, `store` and the other parts are top-level folders. The links to them in this folder serve type checkers,
+# and a zip archive may have lost them. Import the parts from their real paths, which git and debuggers use too.
+if os.path.islink(_store := os.path.join(__path__[0], "store")) or not os.path.isdir(_store):
+    __path__.insert(0, os.path.dirname(os.path.dirname(__path__[0])))
 
 # With a planted bug, some parts must be imported from a changed copy (harness/planted_bugs/apply.py).
 if "SUNDER_VARIANT" in os.environ:
