@@ -14,6 +14,7 @@ from sunder.checkers.scope import Scope
 from sunder.history import plural
 from sunder.history.errors import GARBLED
 from sunder.history.history import NEVER, History, Operation, Undecidable
+from sunder.history.limits import printable
 from sunder.history.op import Header
 from sunder.history.own_keys import is_own_key
 
@@ -327,7 +328,6 @@ WORD_MAX = 100
 
 MESSAGE_MAX = 2_000
 
-_CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f\x7f-\x9f]")
 _LONG = re.compile(rf"\S{{{WORD_MAX + 1},}}")
 
 
@@ -337,7 +337,7 @@ def readable(message: str) -> str:
     >>> readable("put " + "x" * 1000 + " is lost")
     'put xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx...(1000 characters) is lost'
     """
-    message = _CONTROL.sub(lambda found: repr(found[0])[1:-1], message)
+    message = printable(message, keep="\n")
     if len(message) <= WORD_MAX:
         return message
     message = _LONG.sub(lambda word: f"{word[0][:40]}...({len(word[0])} characters)", message)

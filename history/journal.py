@@ -21,6 +21,7 @@ from sunder.history.history import History, Malformed, match_events
 from sunder.history.limits import (
     COMPRESSED,
     HISTORY_BYTES_MAX,
+    decode_text,
     describe_other_version,
     printable,
     read_limited,
@@ -29,7 +30,7 @@ from sunder.history.limits import (
     unpack_body,
     unreadable,
 )
-from sunder.history.op import BOM, FORMAT, NEMESIS, PROBE, VERSION, Header, Op
+from sunder.history.op import FORMAT, NEMESIS, PROBE, VERSION, Header, Op
 from sunder.history.stored import Lines, Stored, check_length, without_gc
 
 HEADER_BYTES_MAX = 16 * 1024 * 1024
@@ -239,11 +240,11 @@ def _unpack(file: BinaryIO) -> tuple[bytes, bool]:
 def decode_header(line: bytes) -> Header:
     """Reads the first line of a journal. Raises Malformed if it is no header of this version."""
     reason = f"line 1 is not a header with the format {FORMAT!r} and the version {VERSION}"
-    line = line.removeprefix(BOM)
     try:
-        kind = _KIND.decode(line) if len(line) <= HEADER_BYTES_MAX else _Kind()
+        text = decode_text(line)
+        kind = _KIND.decode(text) if len(line) <= HEADER_BYTES_MAX else _Kind()
         if kind == _Kind(FORMAT, VERSION):
-            return _HEADER.decode(line)
+            return _HEADER.decode(text)
         if kind.format == FORMAT and kind.version is not None:
             raise Malformed(describe_other_version(kind.version, VERSION))
     except UNDECODABLE as problem:
@@ -381,7 +382,6 @@ def _decode_lines(text: bytes, first: int) -> list[Op]:
         try:
             found.append(_OP.decode(line))
         except UNDECODABLE as problem:
-            raise Malformed(
-                f"line {number}: this is not an event ({describe_decoding_error(problem)}); use an intact copy"
-            ) from None
+            cause = describe_decoding_error(problem) if line.strip() else "the line is empty"
+            raise Malformed(f"line {number}: this is not an event ({cause}); use an intact copy") from None
     return found

@@ -1,8 +1,9 @@
-"""Limits for files from untrusted sources, and the functions that enforce these limits."""
+"""Reads files from untrusted sources within limits, and makes their text safe to show."""
 
 import errno
 import io
 import os
+import re
 import stat
 from importlib import import_module
 from pathlib import Path
@@ -182,6 +183,25 @@ def short(text: str, chars_max: int = 500) -> str:
     return text if len(text) <= chars_max else f"{text[:half]} ... {text[len(text) - chars_max + half + 5 :]}"
 
 
-def printable(text: str) -> str:
-    """Replaces control characters with spaces, because text from a file could otherwise control the terminal."""
-    return text if text.isprintable() else "".join(c if c.isprintable() else " " for c in text)
+def decode_text(content: bytes, errors: str = "strict") -> str:
+    r"""Returns UTF-8 as text, without a byte order mark, and with `\n` for every line end. Raises Malformed if it is no UTF-8."""
+    try:
+        return io.TextIOWrapper(io.BytesIO(content), "utf-8-sig", errors).read()
+    except UnicodeDecodeError as problem:
+        line = problem.object.count(b"\n", 0, problem.start) + 1
+        raise Malformed(f"line {line}: this is not valid UTF-8; give a text file in that encoding") from None
+
+
+def printable(text: str, keep: str = "") -> str:
+    r"""Escapes all that could control a terminal or disturb a page, except the characters in `keep`. White space becomes a blank.
+
+    >>> print(printable("a\x1b[31m\tb"))
+    a\x1b[31m b
+    """
+
+    def escape(found: re.Match[str]) -> str:
+        if (char := found[0]).isprintable() or char in keep:
+            return char
+        return " " if char.isspace() else char.encode("unicode_escape").decode()
+
+    return text if text.isprintable() else re.sub("[^ -~]", escape, text)

@@ -140,9 +140,6 @@ OWN_SYSTEMS = ("dynamo", "txdb")
 BUILT_IN = "dynamo"
 """The name of the built-in Dynamo store."""
 
-BOM = b"\xef\xbb\xbf"
-"""The byte order mark that some editors write at the start of a file. It is ignored."""
-
 
 class Header(msgspec.Struct, frozen=True, kw_only=True):
     """What checkers learn about a run in addition to its events.

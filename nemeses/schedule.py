@@ -347,7 +347,9 @@ def load_schedule(source: str | Path | bytes) -> Schedule:
     """Reads a schedule from a file, or from a file's content. Raises Malformed if it is not a valid schedule."""
     name = "the given bytes" if isinstance(source, bytes) else limits.printable(str(source))
     try:
-        return _decode_schedule(source if isinstance(source, bytes) else _content(Path(source)))
+        return _decode_schedule(
+            limits.decode_text(source if isinstance(source, bytes) else _content(Path(source)))
+        )
     except Malformed as problem:
         raise Malformed(f"{name}: {problem}") from None
 
@@ -368,8 +370,8 @@ class _Version(msgspec.Struct):
     version: int = VERSION
 
 
-def _decode_schedule(content: bytes) -> Schedule:
-    if FORMAT.encode() not in content:
+def _decode_schedule(content: str) -> Schedule:
+    if FORMAT not in content:
         raise Malformed(
             f"this is not a schedule (no format {FORMAT!r}); use the output of `sunder replay --dry-run`"
         )

@@ -84,7 +84,7 @@ def _measure(node: yaml.Node, known: dict[int, tuple[int, int]]) -> tuple[int, i
 def read_text(path: Path) -> str:
     """Reads a YAML file as text. Raises UsageError if this fails."""
     try:
-        return limits.read_limited(path, limits.YAML_BYTES_MAX).decode("utf-8-sig")
+        return limits.decode_text(limits.read_limited(path, limits.YAML_BYTES_MAX))
     except Malformed as problem:
         raise UsageError(f"{path}: {problem}") from None
     except OSError as problem:
@@ -92,8 +92,6 @@ def read_text(path: Path) -> str:
         near = nearest(path.name, neighbours)
         hint = f": did you mean {path.with_name(near)}?" if near else ""
         raise UsageError(f"cannot read {path}: {problem.strerror or problem}{hint}") from None
-    except UnicodeDecodeError:
-        raise UsageError(f"{path} is not text: give a YAML file") from None
 
 
 def read_documents(path: Path) -> list[Any]:

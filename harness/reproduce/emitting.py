@@ -26,6 +26,7 @@ from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.harness.reproduce.replaying import Runner
 from sunder.harness.reproduce.shrinking import Shrunk
 from sunder.harness.results import next_steps, run_folder
+from sunder.history.limits import printable
 from sunder.nemeses.schedule import Schedule
 
 TEST = '''\
@@ -149,7 +150,7 @@ def check_writable(file: Path) -> None:
 
 def in_docstring(text: str) -> str:
     """Escapes text for a docstring, so that it cannot end the docstring and run as code."""
-    plain = "".join(c if c.isprintable() else " " for c in text)
+    plain = printable(text)
     return plain.replace("\\", "\\\\").replace('"', '\\"' if '""' in plain else '"')
 
 

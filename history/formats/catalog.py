@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import functools
 import re
@@ -19,7 +20,7 @@ from sunder.history.formats.events import Format
 from sunder.history.formats.meaning import Reading, interpret
 from sunder.history.formats.unknown_fields import list_alternatives
 from sunder.history.history import Malformed
-from sunder.history.op import BOM, FORMAT
+from sunder.history.op import FORMAT
 from sunder.history.stored import without_gc
 from sunder.registry import Registry
 
@@ -67,16 +68,15 @@ def formats_by_name() -> dict[str, Format]:
 
 def is_ours(head: bytes) -> bool:
     """Whether sunder wrote the file. The file may be damaged or reformatted."""
-    first = head.removeprefix(BOM).lstrip().partition(b"\n")[0]
-    return first.startswith(b"{") and _OURS.search(first) is not None
+    return _OURS.match(limits.decode_text(head, "replace")) is not None
 
 
-_OURS = re.compile(rb'"format"\s*:\s*"' + FORMAT.encode())
+_OURS = re.compile(r'\s*\{.*"format"\s*:\s*"' + FORMAT)
 
 
 def tell(head: bytes) -> Format | None:
     """Recognises the format from the start of a file."""
-    begin = head.removeprefix(BOM).decode("utf-8", "replace")
+    begin = limits.decode_text(head, "replace")
     return next((f for f in every_format() if f.matches(begin)), None)
 
 
@@ -108,8 +108,7 @@ def _rests(body: bytes) -> Iterator[tuple[bytes, str]]:
 
     The closing bracket may be missing, or the last line or operation may be incomplete.
     """
-    body = body.removeprefix(BOM)
-    begin = SPACE.sub("", body[:HEAD_BYTES].decode("utf-8", "replace"), count=1)
+    begin = SPACE.sub("", limits.decode_text(body[:HEAD_BYTES], "replace"), count=1)
     closing = {"[": b"]", "(": b")"}.get(begin[:1], b"")
     whole = body.rstrip()
     if closing:
@@ -136,16 +135,27 @@ def _beside(known: Format, folder: Path) -> Format:
     return known
 
 
+def _mention_colours(body: bytes) -> str:
+    """Returns an addition to the error message if a file was copied from a terminal, or else ""."""
+    if (at := body.find(b"\x1b[")) < 0:
+        return ""
+    line = body.count(b"\n", 0, at) + 1
+    return f"; line {line} has the colour codes of a terminal, which may be the cause"
+
+
 @without_gc()
 def parse_history(body: bytes, options: FormatOptions = GUESS, folder: Path | None = None) -> Reading:
     """Reads the history in a file. `body` is the content of the file, and `folder` is the folder that contains it.
 
     The caller applies `options.isolation`. Raises Malformed if the format is unknown or the content is damaged.
     """
-    body = body.removeprefix(BOM)
+    body = body.removeprefix(codecs.BOM_UTF8)  # a format may parse the bytes without decoding them
     known = formats_by_name().get(options.format) if options.format else tell(body[:HEAD_BYTES])
     if known is None:
-        raise Malformed("this is not a history in a known format; `sunder docs foreign` lists the formats")
+        limits.decode_text(body)  # raises Malformed if the cause is its encoding
+        raise Malformed(
+            f"this is not a history in a known format; `sunder docs foreign` lists the formats{_mention_colours(body)}"
+        )
     if folder is not None:
         known = _beside(known, folder)
     if options.nil_reads:
@@ -168,6 +178,6 @@ def parse_history(body: bytes, options: FormatOptions = GUESS, folder: Path | No
         return msgspec.structs.replace(found, message=limits.printable(found.message))
     except Malformed as problem:
         # The message may quote text from the file. This text may be long and contain control characters.
-        raise Malformed(limits.short(limits.printable(str(problem)))) from None
+        raise Malformed(limits.short(limits.printable(str(problem))) + _mention_colours(body)) from None
     except RecursionError:
         raise Malformed("brackets are nested too deeply; this is not a history") from None

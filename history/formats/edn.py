@@ -106,15 +106,6 @@ def wrong(text: str, at: int, what: str) -> NoReturn:
     raise Malformed(f"line {line_of(text, at)}: {what}")
 
 
-def decode_text(body: bytes) -> str:
-    """Decodes a file. Raises Malformed if it is not valid UTF-8."""
-    try:
-        return body.decode("utf-8-sig")
-    except UnicodeDecodeError as problem:
-        line = body.count(b"\n", 0, problem.start) + 1
-        raise Malformed(f"line {line}: this is not valid UTF-8; use an intact copy") from None
-
-
 def forms(text: str) -> Iterator[Any]:
     """Yields each value in the text. Raises Malformed if the text is not valid EDN."""
     at = start(text, 0)

@@ -163,7 +163,7 @@ def test_paths_that_cannot_be_read_are_reported(tmp_path: Path) -> None:
         (b"\n", "not a history written by sunder"),
         (b"\x7fELF\x02\x01\x01\x00", "not a history written by sunder"),
         (b"\x1f\x8b\x08\x00", "the compressed file is damaged"),
-        (b"\xff\xfe\x00{", "not a history written by sunder"),
+        (b"\xff\xfe\x00{", "line 1: this is not valid UTF-8"),
         (b"{:type :invoke, :f :read, :value nil}\n", "not a history written by sunder"),
         (b'{"process":0,"type":"invoke","f":"put"}\n', "not a history written by sunder"),
         (b'{"format":"other","version":1}\n', "not a history written by sunder"),

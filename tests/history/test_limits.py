@@ -56,5 +56,6 @@ def test_a_damaged_archive_is_refused(body: bytes) -> None:
 
 
 def test_text_from_a_file_cannot_control_the_terminal() -> None:
-    assert limits.printable("a\x1b[2Jb\x07\u202e\u009b") == "a [2Jb   "
+    assert limits.printable("a\x1b[2Jb\x07\u202e\u009b") == r"a\x1b[2Jb\x07\u202e\x9b"
+    assert limits.printable("a\tb\r\n", keep="\n") == "a b \n"
     assert limits.printable("käse 漢字") == "käse 漢字"

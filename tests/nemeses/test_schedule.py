@@ -148,7 +148,7 @@ def test_the_number_of_clients_comes_from_the_header() -> None:
     ("content", "said"),
     [
         (b"", "this is not a schedule"),
-        (b"\x00\xff", "this is not a schedule"),
+        (b"\x00\xff", "line 1: this is not valid UTF-8"),
         (b"[1]", "this is not a schedule"),
         (b"[" * 50_000, "this is not a schedule"),
         (b"{}", "this is not a schedule"),
@@ -260,3 +260,8 @@ def test_faults_that_hit_the_leader_are_aimed_at_it_again() -> None:
         Restart(("n1",)),
         HealPartition(),
     ]
+
+
+def test_a_schedule_may_be_saved_on_windows() -> None:
+    schedule = Schedule(ops=(TimedOp(0, 0, "get", "x"),))
+    assert load_schedule(b"\xef\xbb\xbf" + encode_schedule(schedule).replace(b"\n", b"\r\n")) == schedule

@@ -8,7 +8,6 @@ The names of the test cases contain no seeds, so that other tools can follow eac
 
 from __future__ import annotations
 
-import re
 from collections import defaultdict
 from collections.abc import Sequence
 from xml.etree import ElementTree
@@ -21,11 +20,9 @@ from sunder.harness.campaign.records import Outcome
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Summary, count_verdicts
 from sunder.history import plural
+from sunder.history.limits import printable
 
 FILE = "junit.xml"
-
-_ILLEGAL = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
-"""Matches the characters that XML 1.0 does not allow."""
 
 _TAGS = {
     Valid.INVALID: ("failure", "failures"),
@@ -100,5 +97,7 @@ def render(name: str, cases: Sequence[Case]) -> str:
             tag, _ = _TAGS[case.verdict]
             ElementTree.SubElement(element, tag, message=case.message).text = case.text or None
     ElementTree.indent(root)
-    text = _ILLEGAL.sub("\N{REPLACEMENT CHARACTER}", ElementTree.tostring(root, encoding="unicode"))
+    text = printable(
+        ElementTree.tostring(root, encoding="unicode"), keep="\t\n"
+    )  # XML forbids control characters
     return f'<?xml version="1.0" encoding="utf-8"?>\n{text}\n'

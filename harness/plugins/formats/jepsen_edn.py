@@ -12,6 +12,7 @@ from sunder.history.formats.events import EDN, TYPES, Events, Format, starts_lik
 from sunder.history.formats.notations import first_step, token
 from sunder.history.formats.unknown_fields import read_time_ns
 from sunder.history.history import Malformed
+from sunder.history.limits import decode_text
 
 _MORE = {
     "key": "key",
@@ -47,10 +48,10 @@ Fields = tuple[int | str, str, str, Any, int, dict[str, Any]]
 
 def read_jepsen_edn(body: bytes) -> Events:
     """Reads the events of a file. Raises Malformed if the file is damaged."""
-    text = edn.decode_text(body)
+    text = decode_text(body)
     starts = array("q")
     events = Events(
-        lambda row: edn.line_of(edn.decode_text(body), starts[row])
+        lambda row: edn.line_of(decode_text(body), starts[row])
     )  # keeps no second copy of the file
     opened = edn.start(text, 0)
     closing = {"[": "]", "(": ")"}.get(text[opened : opened + 1], "")

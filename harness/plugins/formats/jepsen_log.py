@@ -12,6 +12,7 @@ from sunder.harness.plugins.formats.jepsen_edn import read_jepsen_edn
 from sunder.history.formats import edn
 from sunder.history.formats.events import Format
 from sunder.history.history import Malformed
+from sunder.history.limits import decode_text
 
 _OPERATION = (
     r":?([^\s\[({#]\S*?)[ \t]+:(invoke|ok|fail|info)[ \t]+:([^\s\"(){}\[\]]+)(?:[ \t]+([^\n\r]*))?\r?$"
@@ -64,7 +65,7 @@ def rewrite_as_edn(body: bytes, *, failed_cas_observes: bool = False) -> bytes:
     In old logs, a write that failed with a keyword such as `:timed-out` in place of its value may still have taken effect,
     so it becomes `info`. With `failed_cas_observes`, a cas that failed with an error becomes `info` too.
     """
-    text = edn.decode_text(body)
+    text = decode_text(body)
     logged = looks_logged(text[:65536])
     pattern, final = _LOGGED if logged else _PLAIN, ""
     lines = text.split("\n")

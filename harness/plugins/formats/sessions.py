@@ -10,10 +10,11 @@ from typing import Any, Literal
 
 import msgspec
 
-from sunder.history.formats.edn import decode_text, wrong
+from sunder.history.formats.edn import wrong
 from sunder.history.formats.events import JSON, Events, Format, starts_like
 from sunder.history.history import Malformed
 from sunder.history.journal import UNDECODABLE, describe_decoding_error
+from sunder.history.limits import decode_text
 
 Step = tuple[str, Any, Any]
 """A read or write: `r` or `w`, the key, and the value."""

@@ -1,12 +1,11 @@
 """Builds HTML. Text is escaped, so values from a history cannot inject markup."""
 
 import html
-import re
 
-# Matches control characters, lone surrogates (which cannot be encoded), and marks that reverse the direction of text.
-_HOSTILE = re.compile(
-    "[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]"
-)
+from sunder.history.limits import printable
+
+LAYOUT = "\t\n\N{NO-BREAK SPACE}"
+"""The white space that a page keeps."""
 
 
 class Markup(str):
@@ -19,22 +18,11 @@ Content = str | int | float | Markup | None
 """The possible content of an HTML element. None means no content."""
 
 
-def printable(text: str) -> str:
-    r"""Escapes characters that could disturb a page or a terminal.
-
-    >>> printable("a\x1b[31m")
-    'a\\x1b[31m'
-    """
-    if text.isprintable():
-        return text
-    return _HOSTILE.sub(lambda m: m.group().encode("unicode_escape").decode(), text)
-
-
 def text(content: Content) -> Markup:
     """Converts content to HTML. Escapes it, unless it is already Markup."""
     if content is None:
         return Markup()
-    return content if isinstance(content, Markup) else Markup(html.escape(printable(str(content))))
+    return content if isinstance(content, Markup) else Markup(html.escape(printable(str(content), LAYOUT)))
 
 
 def el(tag: str, *contents: Content, **attributes: str | int | float | bool | None) -> Markup:

@@ -13,7 +13,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from sunder.harness.results.report.markup import Content, Markup, el, join, printable
+from sunder.harness.results.report.markup import LAYOUT, Content, Markup, el, join
+from sunder.history.limits import printable
 
 _SHAPES = {
     "valid": "M3.2 8.4 L6.6 11.8 L12.8 4.6",
@@ -193,12 +194,12 @@ def all_printable(value: Any) -> Any:
     """Escapes all strings in a value, because they may come from a history."""
     match value:
         case str():
-            return printable(value)
+            return printable(value, LAYOUT)
         # Skip columns of integers, which may be long.
         case list() if set(map(type, cast("list[Any]", value))) == {int}:
             return cast("list[int]", value)
         case list() if set(map(type, cast("list[Any]", value))) == {str}:
-            return [*map(printable, cast("list[str]", value))]
+            return [printable(each, LAYOUT) for each in cast("list[str]", value)]
         case list() | tuple():
             return [all_printable(item) for item in cast("list[Any]", value)]
         case dict():

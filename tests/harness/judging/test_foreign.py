@@ -87,6 +87,17 @@ def test_json_may_contain_numbers_that_only_some_programs_know(
     assert "Phantom value" in judged["message"]
 
 
+@pytest.mark.parametrize(("start", "line_end"), [("\ufeff", "\r\n"), ("", "\r")])
+def test_a_comment_ends_with_any_line_end(tmp_path: Path, start: str, line_end: str) -> None:
+    lines = [
+        "{:type :invoke :f :write :value 1 :process 0} ; first",
+        "{:type :ok :f :write :value 1 :process 0}",
+    ]
+    lines += ["{:type :invoke :f :read :process 0}", "{:type :ok :f :read :value 2 :process 0}"]
+    (file := tmp_path / "history.edn").write_bytes((start + line_end.join(lines)).encode())
+    assert check(str(file))[0] == exits.INVALID
+
+
 @pytest.mark.parametrize(
     ("body", "complaint"),
     [
@@ -132,6 +143,9 @@ def test_json_may_contain_numbers_that_only_some_programs_know(
         (b'[{"type":"invoke"' + b"[" * 100_000, "this is not an array of operations"),
         (b"INFO  jepsen.util - 0\t:invoke\t:cas\t[1\n", "line 1: '[' is never closed"),
         (b"0\t:invoke\t:read\tnil\nwhat is this\n", "line 2: this is not an operation"),
+        ("{:type :invoke :f :read :process 0}".encode("utf-16"), "line 1: this is not valid UTF-8"),
+        (b"; a test\n\x1b[32m{:type :invoke :f :read :process 0}\x1b[0m", "line 2 has the colour codes"),
+        (b"{:type :invoke :f :read :process 0}\n\x1b[32m{:type :ok}\x1b[0m", "line 2 has the colour codes"),
         (b"[{:type " + b"[" * 100_000, "more than 200 nested brackets"),
     ],
 )
@@ -242,10 +256,10 @@ def test_hostile_files_end_at_once(body: bytes, told: str) -> None:
 
 def test_an_error_message_is_one_printable_line_whatever_the_file_contains() -> None:
     body = b'{:type :ok :f :read :process "a\\nb\x1b[31m" :value 1}\n'
-    with pytest.raises(Malformed, match=r"process a b \[31m completes :read"):
+    with pytest.raises(Malformed, match=r"process a b\\x1b\[31m completes :read"):
         catalog.parse_history(body)
     found = catalog.parse_history(b"{:type :info :f :a\x1bc :process 0}\n")
-    assert "(:a c)" in found.message
+    assert r"(:a\x1bc)" in found.message
 
 
 def test_an_unknown_format_is_refused_in_one_sentence(tmp_path: Path) -> None:

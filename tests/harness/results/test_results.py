@@ -163,9 +163,9 @@ def test_junit_survives_text_that_xml_cannot_hold() -> None:
     )
     suite = ElementTree.fromstring(page)[0]
     assert (suite.get("name"), suite[0].get("classname"), suite[0][0].text) == (
-        "a\ufffdb",
+        r"a\x00b",
         "<&>",
-        "\ufffd[31m",
+        r"\x1b[31m",
     )
 
 
