@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from functools import partial, wraps
@@ -13,6 +12,7 @@ from typing import Any
 import click
 
 from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.common.options import size_bytes
 from sunder.harness.config.project import place
 from sunder.harness.judging import resource_limits
 
@@ -167,24 +167,17 @@ def with_format(command: Callable[..., int]) -> Callable[..., int]:
     return collect_options
 
 
-_UNITS = {"": 1, "K": 10**3, "M": 10**6, "G": 10**9, "T": 10**12}
-
-
 def memory_bytes(text: str) -> int:
-    """Converts text such as `4GB` or `2e9` to bytes. Raises UsageError if it cannot be read.
-
-    >>> [memory_bytes(t) for t in ("4GB", "1.5g", "800 MB")]
-    [4000000000, 1500000000, 800000000]
-    """
-    found = re.fullmatch(r"(\d+(?:\.\d+)?(?:e\d+)?)\s*([KMGT]?)i?B?", text.strip(), re.IGNORECASE)
-    if found is None:
-        raise UsageError(f"--memory takes an amount such as 4GB or 500MB, not {text!r}")
-    amount = float(found[1]) * _UNITS[found[2].upper()]
+    """Reads the value of `--memory`. Raises UsageError if it is no size, or too small."""
+    try:
+        amount = size_bytes(text)
+    except ValueError as problem:
+        raise UsageError(f"--memory cannot be {text!r}: {problem}") from None
     if not resource_limits.MEMORY_BYTES_MIN <= amount < 1e18:
         raise UsageError(
             f"--memory {text}: give at least {resource_limits.MEMORY_BYTES_MIN // 10**6}MB, which sunder itself needs"
         )
-    return int(amount)
+    return amount
 
 
 def with_limits(command: Callable[..., int]) -> Callable[..., int]:

@@ -7,6 +7,7 @@ import math
 import re
 import typing
 from collections.abc import Callable, Mapping, Sequence
+from decimal import Decimal
 from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
@@ -291,11 +292,23 @@ def _integers(value: Any) -> tuple[int, ...]:
     return tuple(map(_integer, several))
 
 
-def _megabytes(value: Any) -> int:
-    found = re.fullmatch(r"(\d+(?:\.\d+)?)\s*([MG]B)", str(value).strip().upper())
+def size_bytes(value: object) -> int:
+    """Reads a size. A number without a unit counts bytes. Raises ValueError if it cannot be read.
+
+    >>> [size_bytes(each) for each in ("4GB", "1.5g", "800 MB", "2MiB", "2e9")]
+    [4000000000, 1500000000, 800000000, 2097152, 2000000000]
+    """
+    found = re.fullmatch(r"(\d{1,19}(?:\.\d+)?(?:E\d\d?)?)\s*(?:([KMGT])(I?))?B?", str(value).strip().upper())
     if not found:
         raise ValueError("write a size such as 500MB or 2GB")
-    return int(float(found[1]) * (1000 if found[2] == "GB" else 1))
+    number, prefix, binary = found.groups("")
+    return int(Decimal(number) * (1024 if binary else 1000) ** ["", *"KMGT"].index(prefix))
+
+
+def _megabytes(value: Any) -> int:
+    if 0 < (size := size_bytes(value)) < 10**6:
+        raise ValueError("write a size of at least 1MB, such as 500MB or 2GB")
+    return size // 10**6
 
 
 def _number(value: Any) -> float:

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from sunder.harness.cli.commands.run import run
+from sunder.harness.cli.options import memory_bytes
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
@@ -173,3 +174,16 @@ def test_an_invalid_settings_file_is_refused_in_one_sentence(
 
 def test_bare_off_in_yaml_is_off() -> None:
     assert resolve(file={"options": {"read_repair": False}}).options == (("read_repair", "off"),)
+
+
+@pytest.mark.parametrize(
+    ("text", "mb"),
+    [("4G", 4000), ("4gb", 4000), (" 1.005 GB ", 1005), ("1GiB", 1073), ("2e9", 2000), ("1T", 10**6)],
+)
+def test_a_size_means_the_same_in_a_setting_and_in_the_memory_limit(text: str, mb: int) -> None:
+    assert configuration.read({"memory_max": text})["memory_max"] == memory_bytes(text) // 10**6 == mb
+
+
+@pytest.mark.parametrize("value", [500, "5kB", "4 apples", "-1GB", "1,5GB", True])
+def test_a_size_without_its_unit_or_with_an_unknown_one_is_refused(value: object) -> None:
+    assert "write a size" in complaint(preload=value)
