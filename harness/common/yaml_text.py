@@ -1,4 +1,4 @@
-"""Parses YAML within limits, because somebody else may have written it."""
+"""Reads all YAML. It refuses a repeated key, and keeps within limits, because somebody else may have written the text."""
 
 import re
 from collections.abc import Generator
@@ -12,7 +12,7 @@ from sunder.harness.common.errors import UsageError, nearest
 from sunder.history import limits
 from sunder.history.history import Malformed
 
-LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
+_LOADER: Any = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 DUMPER: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 """The YAML loader and writer. The versions in C are ten times as fast, but do not exist on all platforms. All versions
 accept only plain data.
@@ -23,21 +23,28 @@ class Refused(yaml.YAMLError):
     """The text exceeds a limit. The message says which one."""
 
 
+class RepeatedKey(UsageError):
+    """A mapping has the same key twice."""
+
+
 @contextmanager
-def document(text: str, source: str) -> Generator[tuple[Any, yaml.Node | None]]:
+def document(text: str, source: str, *, is_strict: bool = True) -> Generator[tuple[Any, yaml.Node | None]]:
     """Yields a loader and the root node of the text. The node is None if the text has no content.
 
-    Raises UsageError if the text is too large, is nested too deeply, or is not valid YAML. Use the loader only inside
-    the `with` block, so that its errors also become a UsageError. `source` is the name of the text in error messages.
+    Raises UsageError if the text is too large, is nested too deeply, repeats a key, or is not valid YAML. Use the loader
+    only inside the `with` block, so that its errors also become a UsageError. `source` names the text in error messages.
+    Unless it `is_strict`, the last value of a repeated key counts. That is only for the migration of saved runs.
     """
     loader = None
     try:
         if len(text) > limits.YAML_BYTES_MAX:
             raise Refused(f"it has more than {limits.size(limits.YAML_BYTES_MAX)}")
-        loader = LOADER(text)
+        loader = _LOADER(text)
         root: yaml.Node | None = loader.get_single_node()
         if root is not None:
             _measure(root, {})
+        if root is not None and is_strict:
+            _refuse_repeated_keys(root, source)
         yield loader, root
     except yaml.YAMLError as problem:
         mark: Any = getattr(problem, "problem_mark", None)
@@ -79,6 +86,23 @@ def _measure(node: yaml.Node, known: dict[int, tuple[int, int]]) -> tuple[int, i
         raise Refused(f"it has more than {limits.YAML_VALUES_MAX:,} values after its aliases are expanded")
     known[id(node)] = size, depth
     return size, depth
+
+
+def _refuse_repeated_keys(node: yaml.Node, source: str) -> None:
+    """YAML would drop the first value. A key may replace one that `<<` merges in, and `<<` itself loses nothing."""
+    if isinstance(node, yaml.SequenceNode):
+        for each in node.value:
+            _refuse_repeated_keys(each, source)
+    elif isinstance(node, yaml.MappingNode):
+        seen: set[str] = set()
+        for key, value in node.value:
+            if (name := str(key.value)) in seen and name != "<<":
+                line = key.start_mark.line + 1
+                raise RepeatedKey(
+                    f"{source}, line {line}: the key {name!r} appears twice: keep only one of them"
+                )
+            seen.add(name)
+            _refuse_repeated_keys(value, source)
 
 
 def read_text(path: Path) -> str:

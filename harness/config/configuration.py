@@ -17,6 +17,7 @@ from sunder.checkers.registry import CHECKERS
 from sunder.harness.common import options
 from sunder.harness.common.errors import PLUGGABLE, UsageError, refuse_unknown
 from sunder.harness.common.options import Option
+from sunder.harness.common.yaml_text import RepeatedKey
 from sunder.harness.config import fault_schedule
 from sunder.harness.config.objects import list_own_options, make_test, world_settings
 from sunder.harness.config.presets import PRESETS
@@ -158,14 +159,25 @@ def read_saved_settings(written: Mapping[str, Any], *, source: str) -> Settings:
     """Reads settings that sunder saved in a file. Raises UsageError if they are not valid. Does not check whether a run
     with them is possible.
     """
-    kept = dict(written)
-    if "weather" in kept:  # a migration: runs of earlier releases have jitter under this name
-        kept["jitter"] = kept.pop("weather")
+    kept = _migrate(written)
     if (
         isinstance(name := kept.get("world"), str) and name not in WORLDS
     ):  # its plugin declares the other keys
         kept = {key: value for key, value in kept.items() if key in list_options()}
     return screen_settings(settings_of(read(kept, source)))
+
+
+def _migrate(saved: Mapping[str, Any]) -> dict[str, Any]:
+    """Earlier releases called jitter `weather`, and took the last value of a key that a written fault repeats."""
+    content = {"jitter" if key == "weather" else key: value for key, value in saved.items()}
+    if isinstance(text := content.get("faults"), str) and fault_schedule.file_of(text) is None:
+        try:
+            fault_schedule.parse(text)
+        except RepeatedKey:
+            content["faults"] = fault_schedule.join_lines(text)
+        except UsageError:
+            pass  # it may need a plugin that is not loaded yet
+    return content
 
 
 def uses_file_system(s: Settings) -> bool:

@@ -145,7 +145,7 @@ def join_lines(text: str) -> str:
     >>> join_lines("- {at: 1s, fault: kill}  # a comment\n- at: 2s\n  fault: pause")
     '[{at: 1s, fault: kill}, {at: 2s, fault: pause}]'
     """
-    with yaml_text.document(text, HERE) as (loader, top):
+    with yaml_text.document(text, HERE, is_strict=False) as (loader, top):
         content = top and loader.construct_object(top, deep=True)
     entries = cast("dict[str, Any]", content).get("faults") if isinstance(content, dict) else content
     return yaml.dump(

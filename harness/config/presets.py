@@ -4,9 +4,8 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import yaml
 
-from sunder.harness.common import yaml_text
+from sunder.harness.common.yaml_text import read_yaml
 
 
 class Preset(msgspec.Struct, frozen=True):
@@ -20,7 +19,7 @@ class Preset(msgspec.Struct, frozen=True):
 
 
 def _read() -> dict[str, Preset]:
-    content = yaml.load(Path(__file__).with_suffix(".yaml").read_text("utf-8"), yaml_text.LOADER)
+    content = read_yaml(Path(__file__).with_suffix(".yaml"))
     defaults = content.pop("defaults")
     return {name: Preset(own.pop("description"), {**defaults, **own}) for name, own in content.items()}
 

@@ -141,7 +141,7 @@ def _parse(path: Path, text: str) -> ProjectFile:
     with document(text, os.path.relpath(path)) as (loader, root):
         if not isinstance(root, yaml.MappingNode):
             raise UsageError(f"{os.path.relpath(path)} has no keys: remove it, and run `sunder init`")
-        project = ProjectFile(path, tuple(_list_words(root, (), os.path.relpath(path))))
+        project = ProjectFile(path, tuple(_list_words(root, ())))
         written = cast("dict[str, Any]", loader.construct_document(root))
     for word in (each for each in project.words if re.search(rf"\b{TODO}\b", each.text)):
         raise project.refuse(f"`{word.keys[-1]}` still has a {TODO}: replace it", *word.keys)
@@ -168,8 +168,8 @@ def _parse(path: Path, text: str) -> ProjectFile:
     return project
 
 
-def _list_words(node: yaml.Node, keys: tuple[str, ...], source: str) -> Iterator[Word]:
-    """Yields all keys and values. Raises UsageError for a repeated key, because YAML would drop its first value."""
+def _list_words(node: yaml.Node, keys: tuple[str, ...]) -> Iterator[Word]:
+    """Yields all keys and values."""
     if isinstance(node, yaml.ScalarNode):
         if (
             keys[0] in FOR_NODES
@@ -180,18 +180,14 @@ def _list_words(node: yaml.Node, keys: tuple[str, ...], source: str) -> Iterator
         yield Word(keys, node.value, node.start_mark.line + 1)
     elif isinstance(node, yaml.SequenceNode):
         for each in node.value:
-            yield from _list_words(each, keys, source)
+            yield from _list_words(each, keys)
     else:
-        seen: set[str] = set()
         for key, value in node.value:
             name, line = str(key.value), key.start_mark.line + 1
-            if name in seen:
-                raise Mistake(f"{source}, line {line}: the key {name!r} appears twice: keep only one of them")
-            seen.add(name)
             if name != "<<":
                 key.tag = TEXT  # YAML would read the key `on` as true
             yield Word((*keys, name), name, line)
-            yield from _list_words(value, (*keys, name), source)
+            yield from _list_words(value, (*keys, name))
 
 
 def _explain_unknown(key: str) -> str:

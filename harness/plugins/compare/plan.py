@@ -3,10 +3,9 @@
 from pathlib import Path
 
 import msgspec
-import yaml
 
-from sunder.harness.common import yaml_text
 from sunder.harness.common.errors import refuse_unknown
+from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
@@ -44,7 +43,7 @@ class Design(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _designs() -> tuple[Design, ...]:
-    content = yaml.load(Path(__file__).with_name("designs.yaml").read_text("utf-8"), yaml_text.LOADER)
+    content = read_yaml(Path(__file__).with_name("designs.yaml"))
     every = ({"name": name, "system": name, **fields} for name, fields in content.items())
     return msgspec.convert(tuple(every), tuple[Design, ...])
 

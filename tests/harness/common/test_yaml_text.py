@@ -9,8 +9,9 @@ import pytest
 
 from sunder.harness.campaign import config
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.yaml_text import read_yaml
+from sunder.harness.common.yaml_text import read_documents, read_yaml
 from sunder.harness.config import fault_schedule
+from sunder.harness.config.configuration import read_saved_settings
 
 LAUGHS = "\n".join(
     ["a0: &a0 [x, x]", *(f"a{i}: &a{i} [{', '.join([f'*a{i - 1}'] * 9)}]" for i in range(1, 12))]
@@ -56,3 +57,36 @@ def test_a_hostile_file_is_refused_at_once_in_a_sentence(name: str, tmp_path: Pa
 def test_aliases_that_people_write_still_work(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text("a: &a {x: 1}\nb: {<<: *a, y: 2}\nc: [*a, *a]")
     assert read_yaml(tmp_path / "a.yaml")["c"] == [{"x": 1}, {"x": 1}]
+
+
+@pytest.mark.parametrize(
+    ("read", "text", "line", "key"),
+    [
+        (
+            config.read,
+            "defaults: {convergence_max: 2s}\nworkloads: [set]\ndefaults: {time: 10s}",
+            3,
+            "defaults",
+        ),
+        (config.read, "parts:\n- workloads: set\n  'workloads': cart", 3, "workloads"),
+        (read_yaml, '{"time": "1s",\r\n "time": "2s"}', 2, "time"),
+        (read_documents, "kind: Pod\n---\nkind: Pod\nspec: {image: a, image: b}", 4, "image"),
+        (lambda path: fault_schedule.parse(path.read_text()), "- {at: 1s, fault: kill, at: 2s}", 1, "at"),
+    ],
+)
+def test_a_repeated_key_is_refused_in_every_kind_of_file(read, text, line, key, tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text(text)
+    with pytest.raises(
+        UsageError, match=f"line {line}: the key '{key}' appears twice: keep only one of them"
+    ):
+        read(tmp_path / "a.yaml")
+
+
+def test_a_key_may_replace_a_merged_one(tmp_path: Path) -> None:
+    (tmp_path / "a.yaml").write_text("a: &a {x: 1}\nb: &b {y: 2}\nc: {<<: *a, <<: *b, x: 3}")
+    assert read_yaml(tmp_path / "a.yaml")["c"] == {"x": 3, "y": 2}
+
+
+def test_a_saved_run_keeps_the_last_value_of_a_key_that_its_faults_repeat() -> None:
+    saved = read_saved_settings({"faults": "- {at: 1s, fault: kill, at: 2s}"}, source="a run")
+    assert [each.at_ns for each in fault_schedule.parse(saved.faults)] == [2_000_000_000]
