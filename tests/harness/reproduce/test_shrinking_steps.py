@@ -323,7 +323,9 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     set_witness(monkeypatch, 11, 13)
     monkeypatch.setitem(DATABASES.data, "tuned", Tuned)
     options = {"history": 2, "replicas_min": 3, "sync_interval": "always", "release": str(tmp_path)}
-    settings = resolve({"system": "tuned", "world": "lockstep", "options": options})
+    settings = resolve(
+        {"system": "tuned", "world": "lockstep", "options": options, "jitter": True, "crashed_start": True}
+    )
     steps = [Pause(("n1",)), PowerLoss(("n1",)), RESTART, Settle()]
     whole = Schedule(
         system="tuned",
@@ -340,6 +342,9 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     assert found.needed_settings == {"history": "2"}
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
+    assert not (
+        small.jitter or small.crashed_start or {"jitter", "crashed_start"} & found.schedule.config.keys()
+    )
 
 
 def test_a_campaign_separates_a_failure_from_a_frequent_bug_without_time_for_single_operations(
