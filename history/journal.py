@@ -17,7 +17,7 @@ import msgspec
 
 from sunder.history import compiled, migrations, plural
 from sunder.history.blocks import GZIP, Blocks, compress
-from sunder.history.history import History, Malformed, match_events
+from sunder.history.history import HARNESS, History, Malformed, match_events
 from sunder.history.limits import (
     COMPRESSED,
     HISTORY_BYTES_MAX,
@@ -365,7 +365,7 @@ def decode_events(text: bytes, first: int) -> list[Op]:
             raise Malformed(
                 f"line {index + 2}: a key must be text or a number, not {type(op.key).__name__}; correct the line"
             )
-        if op.process == PROBE and (migrate := migrations.OBSERVATIONS.get(op.f)):
+        if op.process in HARNESS and (migrate := migrations.EVENTS.get(op.f)):
             events[index - first] = migrate(op)
     return events
 

@@ -32,12 +32,20 @@ def _add_source(op: Op) -> Op:
     return op
 
 
-OBSERVATIONS: dict[str, Callable[[Op], Op]] = {
+def _add_kills(op: Op) -> Op:
+    """A file error always killed its node."""
+    if op.type == "invoke":
+        _as_dict(op.value).setdefault("kills", True)
+    return op
+
+
+EVENTS: dict[str, Callable[[Op], Op]] = {
     "homes": lambda op: replace(op, f="primaries"),
     "evaluations": _rename_slips,
     "convergence": _add_source,
+    "error-at-failpoint": _add_kills,
 }
-"""Converts an event of the probe that has just been decoded, by its `f`."""
+"""Converts an event of the probe or the nemesis that has just been decoded, by its `f`."""
 
 
 def derive_concerns(operations: Iterable[Operation]) -> Iterator[tuple[Operation, Concern]]:

@@ -245,8 +245,8 @@ class DenseInjections(Injections):
         if self._scope.can_fail_calls and self._is("error", 3):
             error = ErrorAtFailpoint(nodes, ANY_MOMENT, hold_ns, wait_ns, during)
             if self._is("survives", 2):
-                return replace(error, kills=False)
-            return vary_error(error, self._draw, self.number)
+                return error
+            return vary_error(replace(error, kills=True), self._draw, self.number)
         if "stop" not in self._scope.excluded and self._is("stops", 4):
             return StopAtFailpoint(nodes, "", hold_ns, wait_ns, during)
         return fault

@@ -170,7 +170,7 @@ class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
     failpoint: str = ANY_MOMENT
     skip: int = 0
     """How many operations pass the failpoint before the one that fails."""
-    kills: bool = True
+    kills: bool = False
     """Whether sunder kills the process `hold_ns` after the error.
 
     A kill reveals data that it failed to store, but hides a hang.
@@ -178,7 +178,7 @@ class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
 
     @classmethod
     def find_harm(cls, fields: Mapping[str, Any]) -> Harm:
-        return cls.harm | Harm.DOWN if fields.get("kills", True) or fields.get("starting") else cls.harm
+        return cls.harm | Harm.DOWN if fields.get("kills") or fields.get("starting") else cls.harm
 
     @property
     def ends_process(self) -> bool:

@@ -201,7 +201,7 @@ class Rotation:
             return CRASHES[choose(self._crashes, self.draw, "crash-family", self._turn)](pivot)
         if activity == "writes" and self.scope.can_fail_calls and self._is("error", 3):
             after_ns = min(int(ARRIVAL * self.election_ns), HOLD_NS_MAX)
-            error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, wait_ns, activity)
+            error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, wait_ns, activity, kills=True)
             return vary_error(error, self.draw, self._turn)
         # In real time, a stop could wait too long for the nodes that are away.
         may_stop = self.scope.sees_calls and "stop" not in self.scope.excluded

@@ -27,6 +27,7 @@ from sunder.history.journal import UNDECODABLE, describe_decoding_error
 from sunder.history.op import NEMESIS, SHORT_VALUES
 from sunder.nemeses.failpoint import ANY_MOMENT, WAIT_NS_MAX, AtFailpoint, CrashAtFailpoint, ErrorAtFailpoint
 from sunder.nemeses.fault import Action, Disruption, Heal, Restart, Settle, tag_of, takes_nodes, undo
+from sunder.nemeses.migrations import migrate_schedule
 from sunder.nemeses.pins import Pins
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
@@ -378,7 +379,7 @@ def _decode_schedule(content: str) -> Schedule:
     try:
         if (version := msgspec.json.decode(content, type=_Version).version) != VERSION:
             raise Malformed(limits.describe_other_version(version, VERSION))
-        schedule = msgspec.json.decode(content, type=Schedule)
+        schedule = msgspec.json.decode(migrate_schedule(content), type=Schedule)
     except UNDECODABLE as problem:
         raise Malformed(
             f"this is not a schedule ({describe_decoding_error(problem)}); use the output of `sunder replay --dry-run`"

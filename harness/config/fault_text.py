@@ -19,10 +19,6 @@ from sunder.nemeses.target import LINKS
 DESCRIPTIONS = ("shape", "kind")
 """Fields that only describe a fault. Users may leave them out."""
 
-WRITTEN_DEFAULTS = {**dict.fromkeys(DESCRIPTIONS, "custom"), "kills": False}
-"""The defaults that differ from those of saved schedules. There, a file error without `kills` comes from an older sunder,
-which always killed the node."""
-
 SECONDS_MAX = 1e9
 
 
@@ -57,7 +53,7 @@ def words(fault: str) -> Mapping[str, Option]:
     found: dict[str, Option] = {}
     for field in msgspec.structs.fields(struct):
         name = field.name.removesuffix("_ns").removesuffix("_ms")
-        default = WRITTEN_DEFAULTS.get(field.name, field.default)
+        default = "custom" if field.name in DESCRIPTIONS else field.default
         found[name] = Option(
             description="",
             name=name,

@@ -168,7 +168,7 @@ def test_the_pauses_that_test_the_members_are_episodes_too() -> None:
 @pytest.mark.parametrize(
     ("fault", "harm"),
     [
-        (step(1, "error-at-failpoint", "n1"), Harm.FILE_ERROR | Harm.DOWN),
+        (step(1, "error-at-failpoint", "n1", kills=True), Harm.FILE_ERROR | Harm.DOWN),
         (step(1, "error-at-failpoint", "n1", kills=False), Harm.FILE_ERROR),
         (step(1, "error-at-failpoint", "n1", seen=FAILED), Harm.SLOW),
         (step(1, "error-at-failpoint", "n1", seen=FAILED, starting=True), Harm.DOWN),

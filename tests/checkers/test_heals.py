@@ -89,7 +89,7 @@ EARLY_ENDS = {
     "two skews of a drifting clock": ("clock", "", drift(1), skew(2), skew(3), WRONG),
     "a skew beside a drifting clock": ("clock", "the clock of n1 was right again", drift(2, "n2"), skew(3), WRONG),
     "a skew after a drift has ended": ("clock", "the clock of n1 was right again", drift(1), step(2, "reset-clocks"), skew(3), WRONG),
-    "a file error with a kill": ("file-error", "n1 ran again", step(1, "error-at-failpoint", "n1", family="file-error"), DEAD),
+    "a file error with a kill": ("file-error", "n1 ran again", step(1, "error-at-failpoint", "n1", family="file-error", kills=True), DEAD),
     "a file error without a kill": ("file-error", "", step(1, "error-at-failpoint", "n1", family="file-error", kills=False), DEAD),
     "a pause": ("pause", "n1 ran again", PAUSE, PAUSED),
     "a pause that no probe has shown": ("pause", "", PAUSE),

@@ -1,4 +1,4 @@
-"""Histories of earlier releases are read in today's form."""
+"""Histories and schedules of earlier releases are read in today's form."""
 
 from contextlib import closing
 
@@ -7,7 +7,7 @@ import pytest
 from sunder.history.journal import read_journal
 from sunder.history.op import SHORT_VALUES
 from sunder.history.stream import JournalStream
-from sunder.nemeses.schedule import Schedule
+from sunder.nemeses.schedule import Schedule, load_schedule
 
 
 def write(f, value, meta="{}"):
@@ -49,3 +49,13 @@ def test_a_convergence_time_says_how_it_was_observed(time, source):
 def test_a_replay_knows_of_a_value_that_came_back_damaged():
     history = read_journal(write(SHORT_VALUES, '"cut"', '{"damaged":true}'))
     assert Schedule.from_history(history).trial_saw_damage is True
+
+
+@pytest.mark.parametrize(("more", "kills"), [("", True), (',"kills":false', False)])
+def test_a_file_error_has_killed_its_node_unless_it_says_otherwise(more, kills):
+    fault = f'{{"fault":"error-at-failpoint","nodes":["n1"]{more}}}'
+    header = write("", "").splitlines()[0].decode()
+    event = f'{{"process":"nemesis","type":"invoke","f":"error-at-failpoint","value":{fault},"index":0}}'
+    recovered = Schedule.from_history(read_journal(f"{header}\n{event}\n".encode()))
+    saved = load_schedule(f'{{"format":"sunder-schedule","faults":[{{"time":0,"fault":{fault}}}]}}'.encode())
+    assert [each.faults[0].fault.kills for each in (recovered, saved)] == [kills, kills]
