@@ -1,5 +1,6 @@
 """The command line: finds the command, runs it, and turns every error into one sentence and an exit code."""
 
+import io
 import os
 import sys
 import time
@@ -41,14 +42,6 @@ COMMON = (
     "docs",
 )
 """The commands that `--help` describes."""
-
-RENAMED = {
-    ("sunder run", "--weather"): "--set jitter=true",
-    ("sunder run", "--no-weather"): "--set jitter=false",
-    ("sunder exec", "--out"): "--output DIRECTORY",
-    ("sunder new", "--into"): "--output DIRECTORY",
-}
-"""Flags of earlier versions, each with its replacement."""
 
 
 class Commands(click.Group):
@@ -167,7 +160,6 @@ def call(arguments: Sequence[str]) -> int:
 
 
 def _no_such_option(problem: click.NoSuchOption) -> str:
-    from sunder.harness.cli.settings_options import WithSettings
     from sunder.harness.config.registry import DATABASES
     from sunder.harness.core.spec.database import list_options
 
@@ -178,11 +170,6 @@ def _no_such_option(problem: click.NoSuchOption) -> str:
     )
     if where == "sunder run" and name in list_options(DATABASES[BUILT_IN]):
         remedy = f"write `--option {name}=VALUE`"
-    if (renamed := RENAMED.get((where, problem.option_name))) is not None:
-        remedy = f"write `{renamed}`"
-    command = problem.ctx and problem.ctx.command
-    if isinstance(command, WithSettings) and (replacement := command.find_replacement(problem.option_name)):
-        remedy = f"write `{replacement}`"
     return f"unknown option {problem.option_name!r}: {remedy}"
 
 
@@ -194,6 +181,8 @@ def _complain(message: str, code: int) -> int:
 def main() -> NoReturn:
     """Runs the command `sunder`."""
     processes.exit_with_parent()
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # the locale may lack a character of a key or a log
     code = exits.INTERRUPTED
     # A second Ctrl-C may come while the first one is handled.
     with suppress(KeyboardInterrupt), processes.interruptible():

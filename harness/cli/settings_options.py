@@ -112,16 +112,6 @@ class WithSettings(click.Command):
             found[setting.key] = [*(found[setting.key] or ()), value] if setting.form.is_repeated else value
         return found
 
-    def find_replacement(self, flag: str) -> str | None:
-        """Returns what users write for a setting that has no flag, such as `--set hold=DURATION` for the setting `hold`."""
-        for each in self.list_settings().values():
-            names = (each.name, each.key.replace("_", "-"))
-            if not each.has_flag and flag.removeprefix("--") in names:
-                return each.usage
-            if not (each.has_flag or each.metavar) and flag.removeprefix("--no-") in names:
-                return " ".join(each.spell(False))
-        return None
-
 
 _SET = click.Option(
     [SET, "assignments"],

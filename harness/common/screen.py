@@ -44,10 +44,10 @@ def lines(text: str, stream: TextIO | None = None) -> None:
 
 
 def json(content: Any) -> None:
-    """Prints a result as JSON, on one line. Escapes all characters that could control a terminal."""
+    """Prints a result as JSON, on one line. The line is printable ASCII, so it suits every terminal and locale."""
     text = msgspec.json.encode(content).decode()
-    if not text.isprintable():
-        import json as stdlib_json  # rarely needed, because most results are printable
+    if not (text.isascii() and text.isprintable()):
+        import json as stdlib_json  # rarely needed, because most results are ASCII
 
         text = stdlib_json.dumps(stdlib_json.loads(text))  # escapes everything except ASCII
     _print([text], sys.stdout)

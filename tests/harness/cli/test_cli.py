@@ -18,7 +18,7 @@ import click
 import large
 import pytest
 import reference
-from commands import ROOT, printed, refused
+from commands import ROOT, printed, python, refused
 
 from sunder.__main__ import interrupt_again
 from sunder.harness.cli.main import call, commands
@@ -373,12 +373,6 @@ def test_a_setting_without_a_flag_is_given_with_set_or_in_a_file() -> None:
 @pytest.mark.parametrize(
     ("words", "advice"),
     [
-        ("run --memory-max 2GB", "write `--set memory_max=SIZE`"),
-        ("run --alarm-line=panic", "write `--set alarm_lines=REGEX`"),
-        ("run --no-synced-start", "write `--set synced_start=false`"),
-        ("replay runs/latest --helper-image x", "write `--set helper_image=IMAGE`"),
-        ("exec --out kept true", "write `--output DIRECTORY`"),
-        ("run --weather", "write `--set jitter=true`"),
         ("run --set vary=nodes --set vary=keys", "leave one of them out"),
         ("replay runs/latest --set world=lockstep", "write `--world lockstep`"),
         ("run --set hol=1s", "did you mean 'hold'?"),
@@ -387,7 +381,7 @@ def test_a_setting_without_a_flag_is_given_with_set_or_in_a_file() -> None:
         ("replay runs/latest --set hold=1s", "cannot change the setting hold"),
     ],
 )
-def test_a_flag_that_has_gone_names_its_replacement(words: str, advice: str) -> None:
+def test_a_wrong_assignment_says_what_to_write(words: str, advice: str) -> None:
     assert advice in refused(words.split())
 
 
@@ -416,3 +410,15 @@ def test_only_a_saved_run_may_call_jitter_weather() -> None:
     saved = LATEST / run_files.SETTINGS
     saved.write_text(saved.read_text().replace('"jitter"', '"weather"'))
     assert run_folder.read_run(LATEST).settings.jitter is True
+
+
+@pytest.mark.slow
+def test_a_character_that_the_locale_lacks_is_escaped() -> None:
+    Path("käse.edn").write_text(
+        '{:type :invoke :f :read :process 0} {:type :ok :f :read :value "käse" :process 0}', "utf-8"
+    )
+    said, as_json = (
+        python("-m", "sunder", "check", "käse.edn", *more, at=Path.cwd(), PYTHONIOENCODING="ascii").stdout
+        for more in ((), ("--json",))
+    )
+    assert r"k\xe4se" in said and json.loads(as_json)["path"] == "käse.edn"
