@@ -78,7 +78,7 @@ def label_history(file: Path, environment: Mapping[str, Any]) -> None:
 
 
 def read_label(file: Path) -> dict[str, Any]:
-    """Returns the part of the environment that `label_history` has saved. It is empty for older or unpacked histories."""
+    """Returns the part of the environment that `label_history` has saved. It is empty if the history has no label, as after unpacking."""
     with limits.regular(file) as opened, contextlib.suppress(msgspec.MsgspecError, ValueError):
         return msgspec.to_builtins(msgspec.json.decode(blocks.read_comment(opened), type=Revisions))
     return {}

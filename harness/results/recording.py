@@ -300,7 +300,7 @@ def write_report(
     """
     folder, found = run.folder, run.result
     assert found is not None, run
-    if found.figures == NOTHING_MEASURED and not history.is_excerpt:  # older results have no figures
+    if found.figures == NOTHING_MEASURED and not history.is_excerpt:  # the saved result may lack them
         found = msgspec.structs.replace(found, figures=measure(history, found.checks))
     steps = next_steps.after_failure(folder, run.settings, run.environment)
     evidence, texts = read_evidence(run), dict[str, str]()

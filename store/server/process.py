@@ -55,7 +55,7 @@ class Identity(msgspec.Struct, frozen=True):
     token_ranges: int
     members: int
     checksum: int | None = None
-    """Tells a flipped bit from the data of another node. Files of older releases have none."""
+    """Tells a flipped bit from the data of another node. A file without one is accepted."""
 
     def with_checksum(self) -> Identity:
         content = msgspec.json.encode((self.node, self.token_ranges, self.members))

@@ -121,7 +121,7 @@ def _of_run(path: Path, output: Path | None, judged: Result | None) -> Path:
         saved = replace(
             saved, result=judged or build_result(judge(history, saved.settings.checkers), history)
         )
-    elif judged:  # older results have no figures, and an excerpt cannot give them
+    elif judged:  # the saved result may lack its figures, and an excerpt cannot give them
         saved = replace(saved, result=replace(saved.result, figures=judged.figures))
     return renew_report(saved, history, output)
 

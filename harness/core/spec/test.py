@@ -303,9 +303,7 @@ class Test(Parameters):
         A replay repeats a trial that has seen damage, because the database may have been mended since.
         """
         is_known = self.tried_bytes_max is not None or Tolerance.of(self.database).value_bytes_max is not None
-        saw_damage = (
-            self.large_values and self.schedule is not None and self.schedule.trial_saw_damage is True
-        )
+        saw_damage = self.large_values and self.schedule is not None and self.schedule.trial_saw_damage
         return self._find_value_limit() is None or (saw_damage and not is_known)
 
     def _find_value_limit(self) -> int | None:

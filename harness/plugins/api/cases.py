@@ -255,4 +255,4 @@ class ApiGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit
     conditions: tuple[str, ...] = ()
     """The writes that the database may refuse, such as `create`, or `put(etag)` if they need this argument for it."""
     accepted: tuple[str, ...] | None = None
-    """The statements of accepted.py. None in older histories, which trust learned rules, and have no steps."""
+    """The statements of accepted.py. If a history has None, all learned rules count as accepted, and it has no steps."""

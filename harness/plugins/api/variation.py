@@ -56,7 +56,7 @@ class Variation:
     """The rules that some pairs of serial runs teach."""
 
     def __init__(self, pairs: Sequence[Pair], accepted: Accepted | None) -> None:
-        """Without `accepted`, as in older histories, all learned rules hold, and all errors are equal."""
+        """Without `accepted`, all learned rules hold, and all errors are equal."""
         self._accepted = accepted
         self._examples: dict[Field, Leaf] = {}
         self.unordered: set[Field] = set()
