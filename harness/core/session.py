@@ -267,7 +267,7 @@ class Session:
             "began_ns": summary.began_ns,
             "addresses": summary.addresses,
             "run_id": summary.run_id,
-            "leaders": self.cluster.leaders,
+            "leaders": self.cluster.leaders.changes,
         }
         return Recorded(
             journal=b"" if self.has_windows else self.journal.bytes(),

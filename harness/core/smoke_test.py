@@ -142,7 +142,7 @@ def _advise_on_roles(cluster: RunningCluster) -> str:
         return ""
     if cluster.client.follow_leader == "none":
         return "if only the leader accepts requests, give the client `leader` and `follow_leader`"
-    if len(formed.saw) == 1 and not cluster.following:
+    if len(formed.saw) == 1 and not cluster.leaders.following:
         return (
             "let `leader` return the leader's name or address, also on followers. Otherwise, only a failover shows that "
             "they have joined, and a run without one is unknown"

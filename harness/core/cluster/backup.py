@@ -13,7 +13,7 @@ from typing import Any
 
 from sunder.checkers.health.restore import RestoredCanary
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, writers
+from sunder.harness.core.cluster.canaries import Canary
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
@@ -82,9 +82,9 @@ async def _write_canary(cluster: RunningCluster) -> tuple[Canary | None, Any, An
     """Writes a new canary. Returns it with its answers before and after this write, or None if no write succeeds."""
     with suppress(TimeoutError):
         async with asyncio.timeout(MARK_S):
-            for operations in list_canary_operations(cluster):
-                for node in writers(cluster):
-                    with closing(Canary(cluster, operations)) as canary:
+            for operations in cluster.canaries.list_operations():
+                for node in cluster.canaries.list_writers():
+                    with closing(cluster.canaries.make(operations)) as canary:
                         empty = await canary.read(node)
                         if empty.type != "ok" or (await canary.write(node)).type != "ok":
                             continue
@@ -103,7 +103,7 @@ async def _write_canary(cluster: RunningCluster) -> tuple[Canary | None, Any, An
 async def _change(cluster: RunningCluster, taken: Taken, canary: Canary) -> None:
     """Writes the canary again, until a node shows the change."""
     while True:
-        for node in writers(cluster):
+        for node in cluster.canaries.list_writers():
             with closing(canary):
                 # After a refusal, read anyway. An earlier attempt may have made the same change.
                 if (await canary.write(node, 2)).type == "info":

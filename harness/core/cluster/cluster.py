@@ -1,4 +1,4 @@
-"""The running nodes of a database, the connections to them, and their leader."""
+"""The running nodes of a database, the connections to them, and the calls of the user's hooks."""
 
 from __future__ import annotations
 
@@ -6,67 +6,54 @@ import asyncio
 import inspect
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from contextlib import aclosing, closing, suppress
+from contextlib import closing, suppress
 from contextvars import ContextVar
 from functools import partial
-from itertools import count
 from pathlib import Path
 from typing import Any
 
-from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.cluster.canaries import Canaries
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.cluster.controls import prove_clients, prove_connections
+from sunder.harness.core.cluster.controls import ConnectionControl, are_wanted, prove_clients
 from sunder.harness.core.cluster.formation import Formation
+from sunder.harness.core.cluster.leaders import LATE_S, Leaders
 from sunder.harness.core.cluster.members import Members
 from sunder.harness.core.cluster.patience import Patience
 from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.spec import declaration
-from sunder.harness.core.spec.client import Client, Node, has_leader, has_method
+from sunder.harness.core.spec.client import Client, Node, has_method
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.parts import Deployment, Releases, Replication
-from sunder.harness.core.spec.running_world import CountCallers, NodeControl, Unsupported, Use
+from sunder.harness.core.spec.running_world import CountCallers, NodeControl, RunningWorld, Unsupported, Use
 from sunder.harness.core.spec.test import Test
 from sunder.history.controls import Controls
 from sunder.history.op import READER
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.membership import RingFault
 from sunder.workloads import find_workload
-from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.several import parts_of
 
 CLOSE_S = 1.0
-POLL_S = 0.25
-"""The time between two requests that ask a node for the current leader."""
-REST_S = 1.0
-"""Replaces `POLL_S` if a leader is known and the clients do not follow it."""
-CALM_S = 30.0
-"""Replaces `REST_S` in runs without faults, because the leader rarely changes there."""
-LATE_S = 1.0
-"""The time after which administrative requests go to other nodes, if a node does not answer. Clients may wait longer."""
 
 OPERATOR = "operator"
 """The name of the caller in sunder's own requests."""
 
 _open = ContextVar[list[Client]]("open", default=[])  # noqa: B039  only functions outside of `call` share the default
 """The clients that the current call of a user's function has opened. Several functions may run at the same time."""
-LEADERS_MAX = 5_000
 
 
 class RunningCluster(Cluster):
-    """Implements `sunder.Cluster` for the user's methods, and `ClusterView` for the world.
-
-    If the client has a method `leader`, sunder regularly asks every node which node leads. Nodes that do not answer are
-    ignored. If the nodes name several leaders, the one that was named last counts, because a paused or isolated leader
-    may not know that it was replaced.
-    """
+    """Implements `sunder.Cluster` for the user's methods, and `ClusterView` for the world."""
 
     @classmethod
     def open(cls, test: Test, folder: Path | None = None) -> RunningCluster:
         """Prepares the nodes of a test. They start with `world.start`. `folder` is for their logs."""
         cluster = cls(test)
-        cluster.world = test.world.open(cluster, folder)
+        world = cluster.world = test.world.open(cluster, folder)
+        cluster._make_parts(cluster.test, world)
         return cluster
 
     def __init__(self, test: Test) -> None:
@@ -79,10 +66,7 @@ class RunningCluster(Cluster):
         """The suffix of all keys. It keeps a run from seeing the values of an earlier run."""
         self.software: Mapping[str, str] = {}
         """The versions of the tested software by name, or the digests of its images. Empty until the nodes run."""
-        self.formation = Formation(self)
-        self.patience = Patience(self)
         self.controls = Controls()
-        self.membership = Members(self)
         self.streams = Streams()
         self.stash = {}
         self._drained: dict[Any, list[Any]] = {}
@@ -95,25 +79,21 @@ class RunningCluster(Cluster):
         """The latest backup, until it is restored."""
         self.restored: list[Any] = []
         """The backups that have been restored."""
-        self.canary_numbers = count()
         self.observed: dict[tuple[str, str], tuple[object, object]] = {}
         """Maps the family and the node of each active fault of the user to what `observe` returned before and during it."""
         self.unusable = set[str]()
         """The nodes that have left the cluster, or that are leaving or joining it."""
         self._changing = asyncio.Lock()
-        self._named: dict[str, str] = {}
-        """Maps each node to the leader that it names. The nodes whose answers changed most recently come last."""
-        self.leaders: list[tuple[int, str]] = []
-        """The times at which the nodes have named a new leader, for the report."""
-        self._silent: set[str] = set()
-        """The nodes that did not answer the last request."""
-        self._late: set[str] = set()
-        """The nodes that have not answered the current request within LATE_S, and those in `_silent`."""
-        self._problems: dict[str, str] = {}
-        """Maps nodes to the reason why their latest answer names no leader."""
-        self._mistake: UsageError | None = None
-        self._is_leader_wanted = asyncio.Event()
-        self._watching: list[asyncio.Task[None]] = []
+
+    def _make_parts(self, test: Test, world: RunningWorld) -> None:
+        connect = self.connection_to
+        self.leaders = Leaders(test, world, connect)
+        self.patience = Patience(test, world)
+        self.canaries = Canaries(test, world, connect, self._list_writers)
+        self.membership = Members(self.database, world, self.unusable, self.call, self.change)
+        self.formation = Formation(
+            test, world, connect, self.call, self.leaders, self.canaries, self.patience
+        )
 
     @property
     def test(self) -> Test:
@@ -121,14 +101,19 @@ class RunningCluster(Cluster):
 
     async def begin(self) -> None:
         self._has_begun = True
-        watched = self.world.nodes if has_leader(self.client) else ()
-        self._watching = [asyncio.create_task(self._watch(name)) for name in watched]
+        self.leaders.watch()
         self.software = await self._find_software()
-        await self.formation.begin()
-        await prove_clients(self)
+        await self.formation.begin(self.controls)
+        formed = self.formation.first
+        mute = (*formed.exited, *formed.silent) if formed else ()
+        self.served |= {*self.world.nodes} - {*mute}
+        if formed and are_wanted(self.test):
+            await prove_clients(self.test, formed, self.canaries, self.controls)
 
     async def prove_connections(self, count: CountCallers) -> None:
-        await prove_connections(self, count)
+        if (formed := self.formation.first) and are_wanted(self.test):
+            control = ConnectionControl(self.test, self.world, self.canaries, count, lambda: self.leader_name)
+            self.formation.first = await control.prove(formed, self.controls)
 
     async def _find_software(self) -> Mapping[str, str]:
         database = self.database
@@ -171,7 +156,7 @@ class RunningCluster(Cluster):
             number = int(process) % test.concurrency
             share = "all" if follows_leader(test, number) else "none"
             node = self.world.nodes[number % len(self.world.nodes)]
-        return node, (lambda _: find(node)) if share == "none" else self.choose_leader_node
+        return node, (lambda _: find(node)) if share == "none" else self.leaders.choose_node
 
     def open_connection(
         self, workload: str, node: str, process: str, slot: int = 0, *, pads: bool = True
@@ -239,14 +224,11 @@ class RunningCluster(Cluster):
     @property
     def members(self) -> tuple[Node, ...]:
         members = (each for each in self.nodes if each.name not in self.unusable)
-        return tuple(sorted(members, key=lambda each: each.name in self._late))
+        return tuple(sorted(members, key=lambda each: each.name in self.leaders.late))
 
     @property
     def leader(self) -> Node | None:
-        if self._mistake:
-            raise self._mistake
-        named = (leader for node, leader in reversed(self._named.items()) if node not in self._silent)
-        return next(map(self.node, named), None)
+        return self.leaders.current
 
     @property
     def leader_name(self) -> str | None:
@@ -258,74 +240,10 @@ class RunningCluster(Cluster):
 
     @property
     def missing_leader(self) -> str:
-        problems = "; ".join(f"{node}: {problem}" for node, problem in sorted(self._problems.items()))
-        return f"no node says that it leads{f' ({problems})' if problems else ''}"
+        return self.leaders.problem
 
-    @property
-    def following(self) -> tuple[str, ...]:
-        """The nodes that name another node as their leader, which shows that they are in contact with it."""
-        return tuple(sorted(node for node, leader in self._named.items() if leader != node))
-
-    def follows(self, name: str) -> bool:
-        """Whether a node is a follower: it answers in time when asked for the leader, and another node leads."""
-        leader = self.leader
-        return leader is not None and leader.name != name and name not in self._late
-
-    def choose_leader_node(self, current: Node | None) -> Node | None:
-        """Returns the node that a client should use if it follows the leader. `current` is the node that the client uses now.
-
-        Like the drivers of most databases, the client stays on its node as long as this node says that it is the
-        leader.
-        """
-        if current is not None and self._named.get(current.name) == current.name:
-            return current
-        return self.leader
-
-    def ask_for_leader(self) -> None:
-        """Asks the nodes now, instead of at the next regular time. Does not wait for their answers."""
-        self._is_leader_wanted.set()
-        self._is_leader_wanted.clear()
-
-    async def _watch(self, name: str) -> None:
-        """Repeatedly asks a node which node leads."""
-        try:
-            async with aclosing(self.connection_to(lambda _: self.node(name))) as connection:
-                while True:
-                    waiting = asyncio.get_running_loop().call_later(LATE_S, self._late.add, name)
-                    try:
-                        self._note(name, await connection.leader())
-                    except (Definite, Indefinite) as problem:
-                        self._problems[name] = str(problem)
-                        self._silent.add(name)
-                        self._late.add(name)
-                    finally:
-                        waiting.cancel()
-                    rests = self.client.follow_leader == "none" and self.leader is not None
-                    with suppress(TimeoutError):
-                        async with asyncio.timeout(
-                            (REST_S if self.test.families else CALM_S) if rests else POLL_S
-                        ):
-                            await self._is_leader_wanted.wait()
-        except UsageError as mistake:
-            self._mistake = mistake
-
-    def _note(self, name: str, answer: bool | str | None) -> None:
-        """Records which node is the leader according to the node `name`."""
-        self._silent.discard(name)
-        self._late.discard(name)
-        host = str(answer).rpartition(":")[0]  # many databases also name a port
-        known = (each for each in self.world.nodes if {answer, host} & {each, self.running(each).address})
-        leader = name if answer is True else next(known, "")
-        self._problems.pop(name, None)
-        if answer and not leader:
-            self._problems[name] = f"`leader` returned {answer!r}, but no node has this name or address"
-        if leader != self._named.get(name, ""):
-            # Other threads may read the dict, so replace it instead of changing it.
-            others = {node: named for node, named in self._named.items() if node != name}
-            self._named = {**others, name: leader} if leader else others
-            is_new = leader and leader not in (known for _, known in self.leaders[-1:])
-            if is_new and len(self.leaders) < LEADERS_MAX:
-                self.leaders.append((self.world.now_ns(), leader))
+    def _list_writers(self) -> list[str]:
+        return [*dict.fromkeys(each.name for each in (self.leader, *self.members) if each)]
 
     # What hooks can do
 
@@ -333,7 +251,7 @@ class RunningCluster(Cluster):
         client = self.world.host(self.client, "hooks")()
         _open.get().append(client)
         leader = self.leader
-        if leader and (leader.name in self._late or leader not in self.members):
+        if leader and (leader.name in self.leaders.late or leader not in self.members):
             leader = None  # the other nodes may not know yet that it is dead
         node = node or leader or [*self.members, *self.nodes][0]
         client.transport = self.world.transport(node.name, client=OPERATOR)
@@ -401,9 +319,9 @@ class RunningCluster(Cluster):
         return await asyncio.shield(changed)
 
     async def _change(self, function: Callable[..., Any], *arguments: Any) -> Any:
-        if not self._watching:
+        if not self.leaders.watching:
             late = await from_each(map(self.running, self.world.nodes), _is_late)
-            self._late = {name for name, is_late in late.items() if is_late}
+            self.leaders.late = {name for name, is_late in late.items() if is_late}
         return await self.call(function, *arguments)
 
 

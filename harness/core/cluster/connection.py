@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from sunder.checkers.health.digests import Digest
 from sunder.harness.common.errors import UsageError
@@ -30,6 +30,7 @@ from sunder.harness.core.cluster.errors import DATA_ERRORS, Misclassified, class
 from sunder.harness.core.cluster.streams import Watcher
 from sunder.harness.core.spec.client import NUMBERS, STREAMS, Client, Node, describe, takes
 from sunder.harness.core.spec.properties import Property, Violated
+from sunder.harness.core.spec.running_world import Use
 from sunder.harness.core.spec.transport import Transport
 from sunder.history.errors import GARBLED, NO_CONNECTION, UNCHANGED, UNREADABLE
 from sunder.workloads import find_workload, large_values
@@ -46,6 +47,14 @@ COMPACTIONS_MAX = 3
 
 class _NoAnswer(Exception):
     """The time limit of an operation is over. No exception of the client's `definite` may match this one."""
+
+
+class Connect(Protocol):
+    """Returns a connection for sunder's own requests. `choose` gets its current node, and returns the next one."""
+
+    def __call__(
+        self, choose: Callable[[Node | None], Node | None], workload: str = "", use: Use = "hooks"
+    ) -> DriverConnection: ...
 
 
 class DriverConnection:

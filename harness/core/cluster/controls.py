@@ -11,22 +11,22 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.formation import Formed
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, make_key, writers
+from sunder.harness.core.cluster.canaries import Canaries, Canary
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Timing
-from sunder.harness.core.spec.running_world import Callers, CountCallers
+from sunder.harness.core.spec.running_world import Callers, CountCallers, RunningWorld
+from sunder.harness.core.spec.test import Test
+from sunder.history.controls import Controls
 from sunder.history.generator import Ask
 from sunder.workloads.canaries import CanaryOperations, Signal
 from sunder.workloads.several import parts_of
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import RunningCluster
 
 POLL_S = 0.05
 
@@ -51,28 +51,25 @@ def refuse_set_up(problem: str) -> UsageError:
     )
 
 
-def are_wanted(cluster: RunningCluster) -> bool:
-    return "formation" not in (*cluster.test.waive, *Checks.of(cluster.database).waived)
+def are_wanted(test: Test) -> bool:
+    return "formation" not in (*test.waive, *Checks.of(test.database).waived)
 
 
-def list_signals(cluster: RunningCluster) -> list[Signal]:
+def list_signals(test: Test) -> list[Signal]:
     """Returns the signals of the workloads: operations that a workload offers for the controls in place of canaries."""
-    test, checks, found = cluster.test, Checks.of(cluster.database), list[Signal | None]()
+    checks, found = Checks.of(test.database), list[Signal | None]()
     for part in parts_of(test.workload):
         with suppress(ValueError):  # `sunder try` also starts a database that lacks a guarantee
             found.append(part.make_signal(test.workload_options, checks.guarantees_by_checker(part)))
     return [*filter(None, found)]
 
 
-async def prove_clients(cluster: RunningCluster) -> None:
+async def prove_clients(test: Test, formed: Formed, canaries: Canaries, controls: Controls) -> None:
     """Raises UsageError if a value does not pass from node to node, or from client to client.
 
     If a node has not joined after a crash in a first start, the crash may be to blame. That raises NodeProblem, like
     any failed start.
     """
-    formed, controls, test = cluster.formation.first, cluster.controls, cluster.test
-    if formed is None or not are_wanted(cluster):
-        return
     if formed.outsiders and test.first_crashes:
         raise NodeProblem(formed.problem())
     if formed.unanswered or formed.exited:
@@ -84,27 +81,27 @@ async def prove_clients(cluster: RunningCluster) -> None:
         return
     controls.add("replication", formed.saw if formed.saw[1:] else ())
     with controls.timing("clients", asyncio.get_running_loop().time):
-        controls.add("clients", filter(None, [await _pass_value(cluster)]))
+        controls.add("clients", filter(None, [await _pass_value(test, canaries)]))
 
 
-async def _pass_value(cluster: RunningCluster) -> str:
+async def _pass_value(test: Test, canaries: Canaries) -> str:
     """Writes a value as a client of the load, and reads it as a final reader. Returns their node, or "".
 
     The writer and the reader are open at the same time. So if clients run in processes of their own, the value passes
     from one process to another.
     """
     for operations in (
-        *(each.canary_operations for each in list_signals(cluster) if each.write),
-        *list_canary_operations(cluster),
+        *(each.canary_operations for each in list_signals(test) if each.write),
+        *canaries.list_operations(),
     ):
-        for node in writers(cluster):
+        for node in canaries.list_writers():
             with (
-                closing(Canary(cluster, operations, "load")) as writer,
-                closing(Canary(cluster, operations, "checks", writer.key)) as reader,
+                closing(canaries.make(operations, "load")) as writer,
+                closing(canaries.make(operations, "checks", writer.key)) as reader,
             ):
                 empty = await writer.read(node)
                 if empty.type == "ok" and await _write(writer, node):
-                    if await _await_value(cluster, node, writer, reader, empty.value):
+                    if await _await_value(test, node, writer, reader, empty.value):
                         return node
                     break
     return ""
@@ -121,9 +118,7 @@ async def _write(writer: Canary, node: str) -> bool:
     return outcome == "ok"
 
 
-async def _await_value(
-    cluster: RunningCluster, node: str, writer: Canary, reader: Canary, empty: object
-) -> bool:
+async def _await_value(test: Test, node: str, writer: Canary, reader: Canary, empty: object) -> bool:
     async def shows(canary: Canary, seconds: float) -> bool | None:
         """Reads until the canary has a new value, for at most `seconds`.
 
@@ -140,7 +135,7 @@ async def _await_value(
             await asyncio.sleep(POLL_S)
         return True
 
-    clock, patience = asyncio.get_running_loop(), Timing.of(cluster.database).formation_seconds
+    clock, patience = asyncio.get_running_loop(), Timing.of(test.database).formation_seconds
     if await shows(reader, OWN_READ_S):
         return True
     if not await shows(writer, 0):
@@ -173,54 +168,59 @@ class _Visit(NamedTuple):
     mistake: str = ""
 
 
-async def prove_connections(cluster: RunningCluster, count: CountCallers) -> None:
-    """Proves that the reads of a client arrive at the node for which it was opened. Raises UsageError if they do not.
+@dataclass
+class ConnectionControl:
+    """Proves that the reads of a client arrive at the node for which it was opened.
 
     The nodes' kernels count what arrives, so this works for drivers in any language, and with encryption. Reads that go
     to another node are a mistake in the client, unless the driver may have chosen that node itself. In that case the
     verdict says which nodes were bypassed. Other traffic to a node, such as a frequent health check, can hide a
     mistake. Reads over UDP prove nothing.
     """
-    formed, world = cluster.formation.first, cluster.world
-    if not (formed and are_wanted(cluster) and world.nodes[1:]) or cluster.test.world.has_service:
-        return
-    ways = [
-        *(list_canary_operations(cluster) if formed.saw else ()),
-        *(each.canary_operations for each in list_signals(cluster)),
-    ]
-    if not ways or formed.unanswered or formed.outsiders:
-        return
-    control = _ConnectionControl(cluster, count, ways[0], may_write=bool(formed.saw))
-    # One node after the other, so that the requests of one client cannot count for another.
-    visits = {node: found for node in formed.saw or world.nodes if (found := await control.examine(node))}
-    if not any(each.readers for found in visits.values() for each in found):
-        return
-    for node, found in visits.items():
-        if all(each.mistake for each in found):
-            targets = ", ".join(sorted(frozenset[str].intersection(*(each.readers for each in found))))
-            if targets or not any(each.readers for each in found):
-                raise refuse_set_up(
-                    f"the client {found[-1].mistake}, so it tests {targets or 'another database'} in place of {node}. "
-                    "Send each request to the node that `open` gets. If the driver talks only to the leader, give the "
-                    "client the operation `leader`"
-                )
-    bypassed = tuple(node for node, found in visits.items() if node not in found[-1].readers)
-    cluster.formation.first = replace(formed, bypassed=bypassed)
-    cluster.controls.add("connections", (node for node in visits if node not in bypassed))
-    if bypassed:
-        cluster.controls.passed.pop("replication", None)  # other nodes have answered for the bypassed ones
 
-
-@dataclass
-class _ConnectionControl:
-    cluster: RunningCluster
+    test: Test
+    world: RunningWorld
+    canaries: Canaries
     count: CountCallers
-    operations: CanaryOperations
-    may_write: bool
+    find_leader: Callable[[], str | None]
+    _operations: CanaryOperations = field(init=False)
+    _may_write: bool = False
     _older: Counts = field(default_factory=Counts)
     """The callers of the visited node before its client was opened."""
 
-    async def examine(self, node: str) -> list[_Visit]:
+    async def prove(self, formed: Formed, controls: Controls) -> Formed:
+        """Returns `formed` with the nodes that were bypassed. Raises UsageError for a mistake in the client."""
+        if not self.world.nodes[1:] or self.test.world.has_service:
+            return formed
+        ways = [
+            *(self.canaries.list_operations() if formed.saw else ()),
+            *(each.canary_operations for each in list_signals(self.test)),
+        ]
+        if not ways or formed.unanswered or formed.outsiders:
+            return formed
+        self._operations, self._may_write = ways[0], bool(formed.saw)
+        # One node after the other, so that the requests of one client cannot count for another.
+        visits = {
+            node: found for node in formed.saw or self.world.nodes if (found := await self._examine(node))
+        }
+        if not any(each.readers for found in visits.values() for each in found):
+            return formed
+        for node, found in visits.items():
+            if all(each.mistake for each in found):
+                targets = ", ".join(sorted(frozenset[str].intersection(*(each.readers for each in found))))
+                if targets or not any(each.readers for each in found):
+                    raise refuse_set_up(
+                        f"the client {found[-1].mistake}, so it tests {targets or 'another database'} in place of {node}. "
+                        "Send each request to the node that `open` gets. If the driver talks only to the leader, give the "
+                        "client the operation `leader`"
+                    )
+        bypassed = tuple(node for node, found in visits.items() if node not in found[-1].readers)
+        controls.add("connections", (node for node in visits if node not in bypassed))
+        if bypassed:
+            controls.passed.pop("replication", None)  # other nodes have answered for the bypassed ones
+        return replace(formed, bypassed=bypassed)
+
+    async def _examine(self, node: str) -> list[_Visit]:
         """Visits a node until one visit shows no mistake. Returns nothing if a visit could not be measured."""
         try:
             visits = [await self._visit(node)]
@@ -231,25 +231,25 @@ class _ConnectionControl:
         return visits
 
     async def _visit(self, node: str) -> _Visit:
-        read = self.operations.read
-        with closing(Canary(self.cluster, self.operations)) as client:
+        read = self._operations.read
+        with closing(self.canaries.make(self._operations)) as client:
             self._older = await self._count([node])
             before = self._older[node]
             if (await client.read(node)).type != "ok":  # the handshake must not count as reads
                 raise _Unmeasured
             if readers := await self._trace(client, node, read, [node]):
                 return _Visit(readers)
-            readers = await self._trace(client, node, read, self.cluster.world.nodes)
+            readers = await self._trace(client, node, read, self.world.nodes)
             after = (await self._count([node]))[node]
             if node in readers:
                 return _Visit(readers)
             own = {caller: n for caller, n in after.segments.items() if caller not in before.segments}
             # If the node has received any data, it may have redirected the driver. It would then redirect writes too.
             if any(after.segments.values()) or after.accepted - before.accepted > len(own):
-                if self.may_write and await self._takes_writes(client, node, readers):
+                if self._may_write and await self._takes_writes(client, node, readers):
                     return _Visit(readers, f"sends its writes to {node}, but not its reads")
                 return _Visit(readers)
-        if self.cluster.leader_name in readers:
+        if self.find_leader() in readers:
             return _Visit(readers)
         return _Visit(
             readers, f"connects to {node}, but sends no read there" if own else f"never connects to {node}"
@@ -260,14 +260,14 @@ class _ConnectionControl:
 
         Then neither is the only primary, so the driver had no reason to send the reads elsewhere.
         """
-        write = self.operations.write
+        write = self._operations.write
 
         async def arrive(client: Canary, node: str) -> bool:
             if (await client.write(node)).type != "ok":
                 return False
             return bool(await self._trace(client, node, lambda key: write(key, 1), [node], is_strict=True))
 
-        with closing(Canary(self.cluster, self.operations)) as other:
+        with closing(self.canaries.make(self._operations)) as other:
             return bool(readers) and await arrive(client, node) and await arrive(other, min(readers))
 
     async def _trace(
@@ -286,7 +286,7 @@ class _ConnectionControl:
         clock, before, sent = asyncio.get_running_loop(), await self._count(watched), 0
         end = clock.time() + BURST_S
         while sent < REQUESTS_MAX and (sent < REQUESTS_MIN or is_strict or clock.time() < end):
-            if (await client.perform(node, ask(make_key(self.cluster)))).type != "ok":
+            if (await client.perform(node, ask(self.canaries.make_key()))).type != "ok":
                 raise _Unmeasured
             sent += 1
         return frozenset(
@@ -307,7 +307,7 @@ class _ConnectionControl:
 
     async def _count(self, nodes: Sequence[str]) -> Counts:
         """Returns the callers of each node, without the open connections from other nodes."""
-        peers = {self.cluster.world.node(each).address for each in self.cluster.world.nodes}
+        peers = {self.world.node(each).address for each in self.world.nodes}
         counts: Counts = {}
         for node, found in zip(nodes, await concurrently(map(self.count, nodes)), strict=True):
             if found is None:

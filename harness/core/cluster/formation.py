@@ -4,33 +4,36 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from itertools import cycle
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from msgspec.structs import replace
 
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.canaries import Canary, list_canary_operations, writers
+from sunder.harness.core.cluster.canaries import Canaries, Canary
+from sunder.harness.core.cluster.connection import Connect
 from sunder.harness.core.cluster.direct import MISTAKES
-from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.spec.client import describe, on_client
-from sunder.harness.core.spec.database import defines
+from sunder.harness.core.cluster.leaders import Leaders
+from sunder.harness.core.cluster.patience import CLUSTER, Patience
+from sunder.harness.core.spec.client import Node, describe, on_client
+from sunder.harness.core.spec.cluster import find_node
+from sunder.harness.core.spec.database import Database, defines
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.harness.core.spec.properties import Violated, properties_of
+from sunder.harness.core.spec.running_world import RunningWorld
+from sunder.harness.core.spec.test import Test
 from sunder.history.cluster_state import EXITED
+from sunder.history.controls import Controls
 from sunder.history.errors import UNSENT, ClassifiedError
 from sunder.history.op import Op
 from sunder.timeline.formation import Formed
 from sunder.workloads.canaries import CanaryOperations
 from sunder.workloads.connection import Definite, Indefinite
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import RunningCluster
-    from sunder.harness.core.spec.database import Database
 
 POLL_S = 0.1
 
@@ -66,7 +69,14 @@ class _NoCanary(ClassifiedError):
 
 @dataclass
 class Formation:
-    cluster: RunningCluster
+    test: Test
+    world: RunningWorld
+    connect: Connect
+    call: Callable[..., Awaitable[Any]]
+    """Runs a hook of the database."""
+    leaders: Leaders
+    canaries: Canaries
+    patience: Patience
     first: Formed | None = None
     """The result of the proof, before the run, that the nodes share their data.
 
@@ -79,9 +89,13 @@ class Formation:
 
     @property
     def database(self) -> Database:
-        return self.cluster.database
+        return self.test.database
 
-    async def begin(self) -> None:
+    @property
+    def nodes(self) -> tuple[Node, ...]:
+        return tuple(find_node(self.world, name) for name in self.world.nodes)
+
+    async def begin(self, controls: Controls) -> None:
         """Waits until the cluster has formed, calls `set_up`, and proves that the nodes share their data.
 
         Raises NodeProblem if the cluster does not form in time, or if `set_up` fails.
@@ -100,12 +114,11 @@ class Formation:
                 "read the nodes' logs, or increase `start_seconds` of `sunder.Timing`"
             ) from None
         if Replication.of(database).read_every_node:
-            sockets.begin(self.cluster.nodes)
-            with self.cluster.controls.timing("replication", asyncio.get_running_loop().time):
+            sockets.begin(self.nodes)
+            with controls.timing("replication", asyncio.get_running_loop().time):
                 formed = await self.prove()
             self.first = replace(formed, exited=await self._list_exited(formed))
-        mute = (*self.first.exited, *self.first.silent) if self.first else ()
-        self.cluster.served |= {*self.cluster.world.nodes} - {*mute}
+            self.patience.has_roles = bool(formed.standbys)
 
     async def _list_exited(self, formed: Formed) -> tuple[str, ...]:
         """Returns the nodes that have exited before the run.
@@ -113,10 +126,10 @@ class Formation:
         This needs its own check, because such a node may look like a standby, and without canaries no request is sent
         to it.
         """
-        nodes = self.cluster.world.nodes
+        nodes = self.world.nodes
         if len(nodes) == 1 or {*formed.saw} >= {*nodes}:
             return ()
-        absent = await self.cluster.world.absent()
+        absent = await self.world.absent()
         return tuple(node for node in nodes if absent.get(node) == EXITED and node not in formed.saw)
 
     def refuses_by_design(self, node: str) -> bool:
@@ -124,12 +137,12 @@ class Formation:
         now follows another leader.
         """
         first = self.first
-        return bool(first and first.standbys and len(first.saw) == 1) and self.cluster.follows(node)
+        return bool(first and first.standbys and len(first.saw) == 1) and self.leaders.follows(node)
 
     async def has_formed(self) -> bool:
         try:
             async with asyncio.timeout(Timing.of(self.database).restart_seconds):
-                formed = bool(await self.cluster.call(self.database.formed))
+                formed = bool(await self.call(self.database.formed))
         except UsageError:
             raise
         except Exception as raised:  # an exception means that the cluster has not formed yet
@@ -158,7 +171,7 @@ class Formation:
             if steps and (formed or clock.time() > early):
                 try:
                     while steps:
-                        await self.cluster.call(steps[0])
+                        await self.call(steps[0])
                         del steps[0]
                     failed = ""
                 except Exception as raised:
@@ -176,15 +189,15 @@ class Formation:
 
         Raises NodeProblem if no node answers after a crash in a first start, because that crash may be the cause.
         """
-        client, test = self.cluster.client, self.cluster.test
+        client, test = self.database.client, self.test
         if not hasattr(client, "read") or test.workload.has_model:
             return
         recovery_s = Timing.of(self.database).restart_seconds + test.recovery_time_seconds
         limit_s = max(FIRST_READ_S, recovery_s) if test.first_crashes else FIRST_READ_S
         try:
             async with asyncio.timeout(limit_s):
-                for node in cycle(self.cluster.nodes):
-                    async with aclosing(self.cluster.connection_to(lambda _, node=node: node)) as connection:
+                for node in cycle(self.nodes):
+                    async with aclosing(self.connect(lambda _, node=node: node)) as connection:
                         if await connection.answers():
                             return
                     await asyncio.sleep(POLL_S)
@@ -195,10 +208,8 @@ class Formation:
 
     async def _check_properties(self) -> None:
         """Calls the properties once, so that mistakes in their code end the run before it begins."""
-        client, cluster = self.cluster.client, self.cluster
-        async with aclosing(
-            cluster.connection_to(lambda _: cluster.leader or cluster.nodes[0])
-        ) as connection:
+        client = self.database.client
+        async with aclosing(self.connect(lambda _: self.leaders.current or self.nodes[0])) as connection:
             for name, about in properties_of(client).items():
                 with suppress(Definite, Indefinite, Violated):
                     await connection.hold(name, about)
@@ -208,7 +219,7 @@ class Formation:
 
         Each node has its own canary, because a read may take the value away, as `pop` of a user's model does.
         """
-        if len(self.cluster.nodes) == 1:
+        if len(self.nodes) == 1:
             return Formed()
         sockets.watch()
         clock, failed, why = (
@@ -216,7 +227,7 @@ class Formation:
             False,
             "the client has no operations on keys of sunder's choice",
         )
-        for operations in list_canary_operations(self.cluster):
+        for operations in self.canaries.list_operations():
             try:
                 writer, canaries, empty = await self._write_canaries(operations)
                 began = clock.time()
@@ -243,7 +254,7 @@ class Formation:
                 "",
                 read_only,
                 self._find_unreached_nodes(),
-                self.cluster.following,
+                self.leaders.following,
             )
         return Formed(canary_error=why, unanswered=failed)
 
@@ -257,12 +268,12 @@ class Formation:
             return None
         clock = asyncio.get_running_loop()
         began = clock.time()
-        own = max(Timing.of(self.database).formation_seconds, self.cluster.test.recovery_time_seconds)
+        own = max(Timing.of(self.database).formation_seconds, self.test.recovery_time_seconds)
         while (formed := await self.prove()).decline(before):
             awaited = [*formed.silent] or [CLUSTER]
             if (seconds := clock.time() - began) >= self._find_limit_seconds(*awaited, own=own):
-                if (since_ns := self.cluster.patience.find_start_ns(*awaited)) is not None:
-                    seconds = max(seconds, (self.cluster.world.now_ns() - since_ns) / 1e9)
+                if (since_ns := self.patience.find_start_ns(*awaited)) is not None:
+                    seconds = max(seconds, (self.world.now_ns() - since_ns) / 1e9)
                 return replace(formed, waited_seconds=round(seconds))
             await asyncio.sleep(5 * POLL_S)
         return formed
@@ -272,17 +283,17 @@ class Formation:
         own = own or Timing.of(self.database).formation_seconds
         if self.first is None:
             # Nothing is overdue before the run, but a node may have to recover from a crash.
-            test = self.cluster.test
+            test = self.test
             return max(own, test.recovery_time_seconds) if test.first_crashes else own
-        return self.cluster.patience.find_limit_ns(own * 1e9, *subjects) / 1e9
+        return self.patience.find_limit_ns(own * 1e9, *subjects) / 1e9
 
     async def _refusal(self, operations: CanaryOperations, node: str) -> tuple[str, str]:
         """Returns the node, and why it does not accept a write. The reason is empty if it does."""
-        with closing(Canary(self.cluster, operations)) as canary:
+        with closing(self.canaries.make(operations)) as canary:
             return node, (await canary.write(node)).error or ""
 
     def _find_unreached_nodes(self) -> tuple[str, ...]:
-        return () if self.cluster.test.world.has_service else sockets.find_unreached_nodes(self.cluster.nodes)
+        return () if self.test.world.has_service else sockets.find_unreached_nodes(self.nodes)
 
     async def _write_canaries(self, operations: CanaryOperations) -> tuple[str, dict[str, Canary], Any]:
         """Returns a node that accepts writes, the canary of each node, and what a read of a new key returns.
@@ -293,16 +304,16 @@ class Formation:
         end = clock.time() + self._find_limit_seconds(CLUSTER)
         while True:
             failures: list[Op] = []
-            for writer in writers(self.cluster):
+            for writer in self.canaries.list_writers():
                 # Take new keys for each attempt, because a write without an answer may still take effect.
-                canaries = {node.name: Canary(self.cluster, operations) for node in self.cluster.nodes}
+                canaries = {node.name: self.canaries.make(operations) for node in self.nodes}
                 with closing(canaries[writer]) as own:
                     done = empty = await own.read(writer)
                 for canary in canaries.values():
                     with closing(canary):
                         done = await canary.write(writer) if done.type == "ok" else done
                 if done.type == "ok":
-                    self.cluster.patience.note_service(CLUSTER)
+                    self.patience.note_service(CLUSTER)
                     return writer, canaries, empty.value
                 failures.append(done)
             if clock.time() > end or all(each.meta["is_mistake"] for each in failures):
@@ -326,7 +337,7 @@ class Formation:
             while True:
                 read = await canary.read(node)
                 if read.type == "ok" and read.value != empty:
-                    self.cluster.patience.note_service(node)
+                    self.patience.note_service(node)
                     return "saw"
                 if read.type == "ok" or outcome == "missed":
                     outcome = "missed"
@@ -340,4 +351,4 @@ class Formation:
     def _stands_by(self, node: str, read: Op) -> bool:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
         is_expected = read.type == "fail" and read.error_class not in UNREACHED
-        return is_expected or not Replication.of(self.database).standbys_serve or self.cluster.follows(node)
+        return is_expected or not Replication.of(self.database).standbys_serve or self.leaders.follows(node)

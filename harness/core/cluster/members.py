@@ -4,22 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import from_each
 from sunder.harness.core.spec.client import Node, describe
+from sunder.harness.core.spec.cluster import Cluster
+from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.parts import Membership, Timing
-from sunder.harness.core.spec.running_world import NodeControl, State
+from sunder.harness.core.spec.running_world import NodeControl, RunningWorld, State
 from sunder.nemeses.fault import Evidence, Join, Kill, Leave, Replace, SettleRing
 from sunder.nemeses.membership import TOO_FEW, RingFault
 from sunder.nemeses.process import Resume
 from sunder.timeline.steps import UNCONFIRMED
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import RunningCluster
 
 AGAIN_S = 0.5
 PATIENCE_S = 10.0
@@ -32,9 +31,20 @@ Stage = Literal["leaving", "away", "joining"]
 class Members:
     """Changes the members of a cluster, and remembers which changes are not complete."""
 
-    def __init__(self, cluster: RunningCluster) -> None:
-        self._database = cluster.database
-        self._cluster = cluster
+    def __init__(
+        self,
+        database: Database,
+        world: RunningWorld,
+        unusable: set[str],
+        call: Callable[..., Awaitable[Any]],
+        change: Callable[..., Awaitable[Any]],
+    ) -> None:
+        """Keeps the nodes that have left, or are leaving or joining, in `unusable`.
+
+        `call` and `change` run a hook of the database. `change` runs one at a time.
+        """
+        self._database, self._world, self._unusable = database, world, unusable
+        self._call, self._change = call, change
         self._stages: dict[str, Stage] = {}
         """The nodes whose last change is not complete. Nodes without an entry are members."""
         self._changes = 0
@@ -43,7 +53,7 @@ class Members:
 
     async def inject(self, fault: RingFault) -> Evidence:
         """Makes a membership change. It is verified if the database accepts it, and if a joining node serves clients."""
-        before, injected_ns, problems = self._describe_ring(), self._cluster.world.now_ns(), list[str]()
+        before, injected_ns, problems = self._describe_ring(), self._world.now_ns(), list[str]()
         # Without a majority, do not even try, because this would delay the heal that starts the other members.
         if await self._lacks_majority(fault):
             problems.append(TOO_FEW)
@@ -59,7 +69,7 @@ class Members:
             after[UNCONFIRMED] = (
                 "the database did not confirm the change: add a method `members` to its `sunder.Membership`"
             )
-        return Evidence(not problems, mechanism, injected_ns, self._cluster.world.now_ns(), before, after)
+        return Evidence(not problems, mechanism, injected_ns, self._world.now_ns(), before, after)
 
     def _changes_of(self, fault: RingFault) -> list[Coroutine[Any, Any, None]]:
         match fault:
@@ -76,14 +86,14 @@ class Members:
         """Whether the members that run are no majority. Most databases then refuse all changes."""
         if isinstance(fault, SettleRing) and not self._stages:
             return False  # there is nothing to change
-        members = [name for name in self._cluster.world.nodes if self._stages.get(name) != "away"]
-        states = await from_each([self._cluster.running(name) for name in members], _state)
+        members = [name for name in self._world.nodes if self._stages.get(name) != "away"]
+        states = await from_each([self._world.node(name) for name in members], _state)
         running = {name for name, state in states.items() if state == "running"}
         running -= {fault.dead} if isinstance(fault, Replace) else set()
         return 2 * len(running) <= len(members)
 
     async def _replace(self, dead: str, node: str) -> None:
-        await self._cluster.world.inject(Kill((dead,)))
+        await self._world.inject(Kill((dead,)))
         await self._leave(dead)
         await self._join(node)
 
@@ -97,7 +107,7 @@ class Members:
         ring = {"epoch": self._changes, "phase": "changing" if self._stages else "settled"}
         return {
             node: {**ring, "member": self._stages.get(node) in (None, "leaving")}
-            for node in self._cluster.world.nodes
+            for node in self._world.nodes
         }
 
     async def _leave(self, name: str) -> None:
@@ -105,18 +115,18 @@ class Members:
         if self._stages.get(name, "leaving") != "leaving":
             raise ValueError(f"{name} has already left the cluster")
         self._stages[name] = "leaving"
-        self._cluster.unusable.add(name)
-        self._cluster.running(name).is_dismissed = True
+        self._unusable.add(name)
+        self._world.node(name).is_dismissed = True
         try:
             await self._ask(Membership.of(self._database).leave, name)
             await self._ask(partial(self._confirm, is_member=False), name)
         except Exception:
-            self._cluster.unusable.discard(name)
-            if await self._cluster.running(name).state() == "dead":
-                await self._cluster.running(name).launch()
-            self._cluster.running(name).is_dismissed = False
+            self._unusable.discard(name)
+            if await self._world.node(name).state() == "dead":
+                await self._world.node(name).launch()
+            self._world.node(name).is_dismissed = False
             raise
-        self._cluster.running(name).has_left = True
+        self._world.node(name).has_left = True
         self._stages[name] = "away"
         self._changes += 1
 
@@ -125,15 +135,13 @@ class Members:
         lists it as a member."""
         if name not in self._stages:
             raise ValueError(f"{name} is a member already")
-        running = self._cluster.running(name)
+        running = self._world.node(name)
         if self._stages[name] == "away":
-            await self._cluster.world.inject(
-                Resume((name,))
-            )  # otherwise, a pause would continue in the new process
+            await self._world.inject(Resume((name,)))  # otherwise, a pause would continue in the new process
             await running.wipe()
             await self._ask(Membership.of(self._database).join, name)
-            members = [each for each in self._cluster.world.nodes if self._stages.get(each) != "away"]
-            addresses = {each: self._cluster.running(each).address for each in [*members, name]}
+            members = [each for each in self._world.nodes if self._stages.get(each) != "away"]
+            addresses = {each: self._world.node(each).address for each in [*members, name]}
             await running.prepare_to_join(addresses, self._changes)
             await running.launch()
             running.is_dismissed = False
@@ -147,24 +155,24 @@ class Members:
         await self._ask(Membership.of(self._database).joined, name)
         # `cluster.members` does not contain this node yet, so another member confirms the change.
         await self._ask(partial(self._confirm, is_member=True), name)
-        self._cluster.unusable.discard(name)
+        self._unusable.discard(name)
         del self._stages[name]
 
-    async def _confirm(self, cluster: RunningCluster, node: Node, *, is_member: bool) -> None:
+    async def _confirm(self, _: Cluster, node: Node, *, is_member: bool) -> None:
         """Raises ValueError if the database's list of members contradicts `is_member`."""
-        members = await cluster.call(Membership.of(self._database).members)
+        members = await self._call(Membership.of(self._database).members)
         self._is_confirmed |= members is not None
         if members is not None and is_member != bool({node.name, node.address} & {*members}):
             raise ValueError(f"{node.name} is {'not' if is_member else 'still'} a member: {members}")
 
-    async def _ask(self, change: Callable[[RunningCluster, Node], Any], name: str) -> None:
+    async def _ask(self, change: Callable[[Cluster, Node], Any], name: str) -> None:
         """Asks the database for a change. Tries again for a while, because many databases make only one change at a time."""
         deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
                 async with asyncio.timeout(Timing.of(self._database).restart_seconds):
-                    node = Node(name, self._cluster.running(name).address, self._database.port)
-                    return await self._cluster.change(change, node)
+                    node = Node(name, self._world.node(name).address, self._database.port)
+                    return await self._change(change, node)
             except Exception:
                 if time.monotonic() > deadline:
                     raise

@@ -8,13 +8,10 @@ step of the nemesis, each wait has its full limit again.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 from sunder.harness.core.spec.parts import Timing
+from sunder.harness.core.spec.running_world import RunningWorld
+from sunder.harness.core.spec.test import Test
 from sunder.history.generator import SECOND
-
-if TYPE_CHECKING:
-    from sunder.harness.core.cluster.cluster import RunningCluster
 
 CLUSTER = ""
 """The subject of a wait for the whole cluster: until it has formed, and serves every kind of operation."""
@@ -23,8 +20,10 @@ CLUSTER = ""
 class Patience:
     """Tracks which subjects are overdue. The subject of a wait is `CLUSTER`, or a node that must serve reads."""
 
-    def __init__(self, cluster: RunningCluster) -> None:
-        self._cluster = cluster
+    def __init__(self, test: Test, world: RunningWorld) -> None:
+        self._test, self._world = test, world
+        self.has_roles = True
+        """Whether a node may refuse reads by design. False once the first proof has found no standby."""
         self._since_ns: dict[str, int] = {}
         """For each overdue subject, the start of the first wait that has given up."""
         self._recovered_ns = 0
@@ -34,7 +33,7 @@ class Patience:
 
         Even an overdue subject gets a short wait, because it may have just come back.
         """
-        test, world = self._cluster.test, self._cluster.world
+        test, world = self._test, self._world
         if test.is_impatient:
             return int(min(own_ns, test.short_wait_ns))
         if (since_ns := self.find_start_ns(*subjects)) is None:
@@ -54,16 +53,14 @@ class Patience:
 
     def note_recovery(self) -> None:
         """Notes that a wait for the nodes has just succeeded: none is late, and the cluster has formed."""
-        self._recovered_ns = self._cluster.world.now_ns()
+        self._recovered_ns = self._world.now_ns()
 
     def give_up(self, since_ns: int, *subjects: str) -> None:
         """Notes that these subjects have not served during a whole wait, which began at `since_ns`."""
-        formed = self._cluster.formation.first
-        has_roles = formed is None or formed.standbys  # then a node may refuse reads by design
-        if {*subjects} >= {*self._cluster.world.nodes}:
+        if {*subjects} >= {*self._world.nodes}:
             subjects = (*subjects, CLUSTER)
         for each in subjects:
-            if each == CLUSTER or not has_roles:
+            if each == CLUSTER or not self.has_roles:
                 self._since_ns.setdefault(each, since_ns)
 
     def note_service(self, subject: str) -> None:

@@ -10,7 +10,6 @@ from contextlib import closing
 import msgspec
 
 from sunder.checkers.health.recovery import SECONDS_MIN
-from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.spec.parts import Tolerance
@@ -92,8 +91,8 @@ class Survivors:
         A write follows each read, because some reads block until their key exists.
         """
         error = ""
-        for operations in list_canary_operations(self._cluster):
-            with closing(Canary(self._cluster, operations)) as canary:
+        for operations in self._cluster.canaries.list_operations():
+            with closing(self._cluster.canaries.make(operations)) as canary:
                 for request in (canary.read, canary.write):
                     if not _is_timeout(done := await request(node)):
                         return ""

@@ -20,7 +20,7 @@ class FormationProof(Participant):
         """Ends the run if the cluster has not formed, because faults would then test something else."""
         session, formed = self.session, self.session.cluster.formation.first
         session.recorder.observe("formation", msgspec.to_builtins(formed))
-        if formed and formed.outsiders and controls.are_wanted(session.cluster):
+        if formed and formed.outsiders and controls.are_wanted(session.cluster.test):
             session.stopping.set()
         yield
 

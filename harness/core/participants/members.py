@@ -11,7 +11,6 @@ import msgspec
 
 from sunder.checkers.health.members import UNTESTED
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.cluster.canaries import Canary, list_canary_operations
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.participant import Participant
@@ -79,8 +78,8 @@ class MemberProof(Participant):
         end_ns, error = world.now_ns() + min(limits_ns), ""
         while True:
             is_last = world.now_ns() > end_ns
-            for node, operations in product(nodes, list_canary_operations(cluster)):
-                with closing(Canary(cluster, operations)) as canary:
+            for node, operations in product(nodes, cluster.canaries.list_operations()):
+                with closing(cluster.canaries.make(operations)) as canary:
                     if (done := await canary.write(node)).type == "ok":
                         return ""
                 error = done.error or "no answer"

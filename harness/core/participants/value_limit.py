@@ -15,7 +15,6 @@ from functools import partial
 from itertools import count
 from typing import Any, cast
 
-from sunder.harness.core.cluster.canaries import make_key, writers
 from sunder.harness.core.cluster.controls import OWN_READ_S, POLL_S, list_signals
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.participant import Participant
@@ -88,7 +87,7 @@ class _Trial:
     async def find_problem(self) -> str:
         """Returns "" if each value was accepted within an election timeout, came back intact, and left all nodes running."""
         cluster, world = self._session.cluster, self._session.world
-        node, first = writers(cluster)[0], cluster.formation.first
+        node, first = cluster.canaries.list_writers()[0], cluster.formation.first
         steps = [*self._list_steps()]
         for write, read, number, is_repeatable in steps:
             began_ns = world.now_ns()
@@ -111,11 +110,11 @@ class _Trial:
     def _list_steps(self) -> Iterator[tuple[Ask, Ask, int, bool]]:
         """Yields a write, the read that must show its number, and whether every node must show it."""
         cluster, name, number = self._session.cluster, self._workload.name, next(self._numbers)
-        for signal in list_signals(cluster):
+        for signal in list_signals(cluster.test):
             if signal.workload == name and signal.write:
                 yield signal.write(number), signal.read, number, False
                 return
-        key = make_key(cluster)
+        key = cluster.canaries.make_key()
         for operations in self._workload.list_canary_operations(cluster.client)[:1]:
             yield operations.write(key, number - FIRST), operations.read(key), number, True
             if self._workload.watches:

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Collection
 from contextlib import closing
 
-from sunder.harness.core.cluster.canaries import make_key
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.reader import ReplicaReader
 from sunder.harness.core.spec.client import has_method
@@ -30,7 +29,7 @@ async def control_replica_reads(cluster: RunningCluster) -> None:
 
     If the client names no replicas of a large cluster, all nodes must show it. Leaves other errors to the run.
     """
-    nodes, key = cluster.world.nodes, make_key(cluster)
+    nodes, key = cluster.world.nodes, cluster.canaries.make_key()
     if not has_method(cluster.client, "write") or await _write(
         cluster, cluster.leader_name or nodes[0], key, OLD
     ):
@@ -48,7 +47,7 @@ async def try_replica_reads(cluster: RunningCluster, writer: str) -> str:
     """
     if not has_method(cluster.client, "write"):
         return "not checked, because the client has no method `write`"
-    key = make_key(cluster)
+    key = cluster.canaries.make_key()
     with closing(ReplicaReader(cluster, WORKLOAD)) as reader:
         replicas = await reader.find_replicas(key)
         if not replicas:

@@ -7,7 +7,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.health.properties import Calls, explain_stop
-from sunder.harness.core.cluster.cluster import POLL_S
+from sunder.harness.core.cluster.leaders import POLL_S
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.usage import is_sampled, record_usage
 from sunder.harness.core.session import Session

@@ -67,7 +67,7 @@ class Round(ABC):
     def ask_for_leader(self) -> None:
         if self.test.world.pacing.records_timing:
             self.session.recorder.observe(LEADER_QUESTION, None)
-        self.session.cluster.ask_for_leader()
+        self.session.cluster.leaders.ask_now()
 
     def make_operations(self, rate: float) -> Generator:
         """Returns the operations of the workload at this rate, on the keys that are in use at each time."""

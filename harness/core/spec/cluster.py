@@ -9,6 +9,11 @@ from sunder.nemeses.fault import Evidence
 from sunder.nemeses.membership import RingFault
 
 
+def find_node(world: RunningWorld, name: str) -> Node:
+    """Returns the node with its current address."""
+    return Node(name, *world.endpoint(name))
+
+
 class Cluster(ABC):
     """The running nodes of a database. The methods of a `Database` and of a `Fault` get this object.
 
@@ -28,7 +33,7 @@ class Cluster(ABC):
 
     def node(self, name: str) -> Node:
         """Returns the node with its current address."""
-        return Node(name, *self.world.endpoint(name))
+        return find_node(self.world, name)
 
     def running(self, name: str) -> NodeControl:
         """Returns the object that controls the process and the machine of this node."""

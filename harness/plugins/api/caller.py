@@ -221,7 +221,7 @@ class Caller:
         return steps
 
     def _begin_anew(self, case: Case) -> CaseRun:
-        return self.begin(case, f"s{next(self._cluster.canary_numbers)}")
+        return self.begin(case, f"s{next(self._cluster.canaries.numbers)}")
 
     def begin(self, case: Case, key: str) -> CaseRun:
         """Returns a run of a case in the namespace of this key."""

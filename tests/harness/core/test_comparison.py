@@ -75,7 +75,7 @@ def ended(
     kind = type("Toy", (Client,), own)
     database = type("Replicated", (Formed,), {"client": kind})()
     session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",)), **settings))
-    session.cluster.choose_leader_node = lambda current: session.cluster.node("n1")
+    session.cluster.leaders.choose_node = lambda current: session.cluster.node("n1")
     journal, recorder = session.journal, session.recorder
     header = read_journal(journal.bytes()).header
 

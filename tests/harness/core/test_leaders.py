@@ -189,7 +189,7 @@ async def test_a_leader_that_is_not_a_node_is_reported(cluster: clusters.Running
 async def test_a_client_follows_the_leader_but_stays_while_its_node_says_that_it_leads(
     cluster: clusters.RunningCluster,
 ) -> None:
-    db = DriverConnection(Replicated, cluster.choose_leader_node)
+    db = DriverConnection(Replicated, cluster.leaders.choose_node)
     with pytest.raises(Definite, match="no node says that it leads"):
         await db.perform("get", "k", None)
     await say(n1=True, n2=False)

@@ -97,7 +97,7 @@ def test_a_node_that_used_to_answer_is_silent_if_all_requests_time_out_until_it_
 
     monkeypatch.setattr(Canary, "perform", perform)
     monkeypatch.setattr(world, "node", lambda _: SimpleNamespace(state=state))
-    monkeypatch.setattr(cluster, "follows", lambda _: answers == "F")
+    monkeypatch.setattr(cluster.leaders, "follows", lambda _: answers == "F")
     world.run(Survivors(cluster, Recorder(journal, world.now_ns)).ask(node))
     seen = [(op.f, op.value) for op in read_journal(journal.bytes()).events if op.type == "ok"]
     assert "".join(asked) == requests and world.now_ns() <= 5 * 10**9
