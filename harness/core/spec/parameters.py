@@ -77,6 +77,7 @@ class Parameters:
             "how long clients send operations and faults are injected", low=0.001, high=limits.RUN_SECONDS_MAX
         ),
     ] = 60.0
+    """The checks between rounds, and a slow machine, add to this."""
     recovery_time_seconds: Annotated[
         float, Help("how long nodes may repair each other before the final reads", low=1, high=86_400)
     ] = 30.0
@@ -134,6 +135,7 @@ class Parameters:
             varies=(100.0, 100.0, 300.0),
         ),
     ] = 100.0
+    """`max` is `math.inf`."""
     hold_seconds: Annotated[
         float, Rare("maximum time for which clients hold a lock, or keep a transaction open", high=3600)
     ] = 0.0
@@ -200,6 +202,7 @@ class Parameters:
             workaround=Workaround("ext4", rank=3),
         ),
     ] = DEFAULT_FILE_SYSTEM
+    """`ext4` is kinder than `linux`, and `posix` is harsher."""
     replace_broken_nodes: Annotated[
         bool,
         Rare("real nodes: replace a node that does not start after a round, and go on"),
@@ -210,6 +213,7 @@ class Parameters:
             workaround=Workaround(True, rank=4, is_for_crashes=True),
         ),
     ] = False
+    """A run that has replaced a node cannot be valid."""
 
     # The verdict
 

@@ -114,5 +114,6 @@ def reset_tuning(settings: Settings, schedule: Schedule, names: Collection[str])
     config = {key: value for key, value in schedule.config.items() if key not in reset}
     if "options" in config:
         config["options"] = {name: value for name, value in config["options"].items() if name not in names}
-    usual = replace(settings, **{each.field: each.default for each in reset.values()})
+    options = tuple((name, value) for name, value in settings.options if name not in names)
+    usual = replace(settings, options=options, **{each.field: each.default for each in reset.values()})
     return usual, replace(schedule, config=config)

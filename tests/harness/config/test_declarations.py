@@ -26,14 +26,16 @@ from sunder.harness.reproduce.conditions import Conditions, find_conditions
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.schedule import Schedule, TimedFault
 
-SEARCH = {"system": "etcd", "world": "lockstep", "nemesis": "kill,power", "dense": True, "vary": "all"}
+SEARCH = {"nemesis": "kill,power", "dense": True, "vary": "all"}
+PLACES = {"system": "etcd", "world": "lockstep"}, {"world": "sim"}
 DRAWN = [field for field, each in HARDSHIPS.items() if each.one_in]
 
 
 @cache
 def draw_jobs(**chosen):
-    asked = resolve(SEARCH | chosen)
-    return asked, [draw_settings(replace(asked, seed=seed)) for seed in range(20)]
+    """Maps the settings of each job to those that the user has asked for."""
+    configurations = [resolve(SEARCH | place | chosen) for place in PLACES]
+    return {draw_settings(replace(asked, seed=seed)): asked for asked in configurations for seed in range(20)}
 
 
 @pytest.mark.parametrize("field", [each.name for each in dataclasses.fields(Parameters)])
@@ -53,7 +55,7 @@ def test_a_parameter_passes_from_the_settings_to_the_test_and_back_into_a_file(f
 @pytest.mark.parametrize("field", DRAWN)
 def test_some_seeds_draw_a_hardship_and_the_history_records_it(field):
     hardship, option = HARDSHIPS[field], GENERAL[without_unit(field)]
-    _, jobs = draw_jobs()
+    jobs = draw_jobs()
     assert {getattr(each, field) for each in jobs} == {hardship.value, option.default}
     for each in jobs:
         assert (option.key in build_test(each).config) == (getattr(each, field) == hardship.value)
@@ -61,29 +63,31 @@ def test_some_seeds_draw_a_hardship_and_the_history_records_it(field):
 
 @pytest.mark.parametrize("field", HARDSHIPS)
 def test_a_campaign_can_avoid_a_hardship(field):
-    (asked, jobs), hardship = draw_jobs(), HARDSHIPS[field]
-    suspected = [each for each in jobs if hardship.trait in workarounds.list_traits(asked, each)]
+    jobs, hardship = draw_jobs(), HARDSHIPS[field]
+    suspected = [each for each in jobs if hardship.trait in workarounds.list_traits(jobs[each], each)]
     assert suspected and all(getattr(each, field) == hardship.value for each in suspected)
     if hardship.workaround:
-        avoiding = [workarounds.apply_mild_workarounds(asked, each, [hardship.trait]) for each in suspected]
+        avoiding = [
+            workarounds.apply_mild_workarounds(jobs[each], each, [hardship.trait]) for each in suspected
+        ]
     else:
-        avoiding = [each for each in jobs if each not in suspected]
+        avoiding = [each for each in jobs if each not in suspected and each.world == suspected[0].world]
     assert avoiding and all(getattr(each, field) != hardship.value for each in avoiding)
 
 
 def test_the_search_keeps_a_default_that_the_user_has_chosen():
     defaults = {without_unit(field): getattr(Settings(), field) for field in (*DRAWN, "replace_broken_nodes")}
-    asked, jobs = draw_jobs(**defaults)
+    jobs = draw_jobs(**defaults)
     for each in jobs:
-        mild = workarounds.apply_mild_workarounds(asked, each, workarounds.MILD)
+        mild = workarounds.apply_mild_workarounds(jobs[each], each, workarounds.MILD)
         assert defaults.items() <= configuration.values(mild).items()
 
 
 @pytest.mark.parametrize("key", [key for key, each in GENERAL.items() if each.varies])
 def test_a_setting_that_varies_gets_several_values_which_are_traits(key):
-    asked, jobs = draw_jobs()
+    jobs = draw_jobs()
     traits = {
-        each for job in jobs for each in workarounds.list_traits(asked, job) if each.startswith(f"{key}=")
+        each for job in jobs for each in workarounds.list_traits(jobs[job], job) if each.startswith(f"{key}=")
     }
     assert len(traits) == len({each.get(GENERAL[key]) for each in jobs}) > 1
 

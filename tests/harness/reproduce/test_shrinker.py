@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
 from sunder.harness.config.configuration import encode_settings
+from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
@@ -326,7 +327,9 @@ def test_other_keys_lose_their_operations_and_their_final_reads() -> None:
 @pytest.mark.parametrize("is_needed", [True, False])
 @pytest.mark.parametrize("field", [field for field, each in HARDSHIPS.items() if each.one_in])
 def test_a_drawn_setting_stays_only_if_the_failure_needs_it(field: str, is_needed: bool) -> None:
-    usual = replace(SETTINGS, world="lockstep")
+    places = [replace(SETTINGS, world=world) for world in ("lockstep", "sim")]
+    affected = [each for each in places if HARDSHIPS[field].applies(make_test(each, make(1, PowerLoss(N1))))]
+    usual = (affected or places)[0]
     drawn = replace(usual, **{field: HARDSHIPS[field].value})
     whole = make(1, PowerLoss(N1), config=encode_settings(drawn))
     s, _ = start(whole, lambda each: each.faults == whole.faults and (each == whole or not is_needed))
@@ -336,8 +339,7 @@ def test_a_drawn_setting_stays_only_if_the_failure_needs_it(field: str, is_neede
     assert getattr(s.settings, field) == getattr(expected, field)
     assert s.best.config == encode_settings(expected)
     assert bool(s.needed_settings) == is_needed
-    # A schedule has the crashes in a first start among its faults.
-    needs = () if field == "crashed_start" else s.needed_settings
+    needs = s.needed_settings if affected else ()  # a schedule has a crashed start among its faults
     assert find_conditions(s.settings, s.best).words == ("power-loss", *needs)
 
 

@@ -342,6 +342,7 @@ def test_lockstep_finds_the_round_the_fault_and_the_settings_with_several_seeds(
     assert found.needed_settings == {"history": "2"}
     assert [(o.value, o.time / SECOND) for o in found.schedule.ops] == [(9, 1), (11, 3), (13, 5), (15, 7)]
     assert small.nodes < 5
+    assert dict(small.options).keys() == {"release", *needs[1:]}
     assert not (
         small.jitter or small.crashed_start or {"jitter", "crashed_start"} & found.schedule.config.keys()
     )
