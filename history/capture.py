@@ -4,11 +4,13 @@ Only a world with simulated time has one. Such a world handles these bytes anywa
 Usually, only a red run saves them.
 """
 
+import re
 import zlib
 from collections import deque
 from collections.abc import Callable, Reversible, Sequence
 from itertools import islice
 from pathlib import Path
+from posixpath import basename
 from typing import Annotated, Literal
 
 import msgspec
@@ -134,13 +136,15 @@ def pack(encoded: bytes, zero_ns: int) -> bytes:
 def read(file: Path) -> list[Event]:
     """Returns the events with the times of the history, in order. Returns none if the file is missing or damaged."""
     try:
-        return unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
+        events = unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
     except (OSError, ValueError, Malformed):
         return []
+    _migrate_notes(events)
+    return events
 
 
 def unpack(content: bytes) -> list[Event]:
-    """Does the same as `read` for the result of `pack`."""
+    """Returns the events in the result of `pack`, as `read` does for a file."""
     try:
         zero_ns, encoded = msgspec.msgpack.decode(content, type=tuple[Time, msgspec.Raw])
         head = memoryview(encoded)[:5]
@@ -153,3 +157,30 @@ def unpack(content: bytes) -> list[Event]:
         each.at_ns -= zero_ns
         each.done_ns = None if each.done_ns is None else each.done_ns - zero_ns
     return sorted(events, key=lambda each: each.at_ns)
+
+
+# Captures of earlier releases
+
+_DAMAGED_FILE = re.compile(r"the disk (?:fails an fsync of (.+): a power loss .*|.* writes to (.+))")
+
+
+def _migrate_notes(capture: Sequence[Event]) -> None:
+    """Gives starts, exits and the work of disk faults their own kinds. They were notes, and no `loss` followed them.
+
+    A fault also gets the path of its file. Otherwise, a later sync would seem to save the writes that it has dropped.
+    """
+    if not any(
+        each.kind == "note" and each.content.startswith((b"the process ", b"the disk ")) for each in capture
+    ):
+        return
+    paths: dict[tuple[str, str], str] = {}
+    for event in capture:
+        text = event.content.decode(errors="replace") if event.kind == "note" else ""
+        if event.kind == "write":
+            paths[event.node, basename(event.target)] = event.target
+        elif text.startswith("the process "):
+            event.kind = "start" if text.endswith(" starts") else "exit"
+        elif text.startswith("the disk "):
+            event.kind = "disk"
+            if file := _DAMAGED_FILE.fullmatch(text):
+                event.target = paths.get((event.node, basename(file[1] or file[2])), "")

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 import msgspec
 
 from sunder.history import compiled, migrations
-from sunder.history.concerns import CONCERN
 from sunder.history.errors import ErrorClass, classify_text
 from sunder.history.op import FIRST_START, MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
@@ -257,9 +256,9 @@ class History:
         found: dict[str, list[Operation]] = {}
         for o in self.observations:
             found.setdefault(o.f, []).append(o)
-        for o, concern in migrations.derive_concerns(self.harness_operations):
-            done = Op(PROBE, "ok", CONCERN, value=msgspec.to_builtins(concern), time=o.end_ns, index=o.end)
-            found.setdefault(CONCERN, []).append(Operation(o.invoke, done))
+        for o in self.harness_operations:
+            if concern := o.complete and migrations.derive_concern(o.complete):
+                found.setdefault(concern.f, []).append(Operation(o.invoke, concern))
         return found
 
     @cached_property

@@ -1,20 +1,16 @@
-"""Converts what earlier releases have recorded in a history, so that all other code sees only today's form.
+"""Converts the histories of earlier releases, so that all other code sees only today's form.
 
-Events keep their indexes, because results and reports refer to them. No conversion changes an event of today.
+Events keep their places, because results and reports refer to them. No conversion changes an event of today.
 """
 
-from __future__ import annotations
+from collections.abc import Callable
+from typing import Any, cast
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, cast
-
+from msgspec import to_builtins
 from msgspec.structs import replace
 
-from sunder.history.concerns import Concern, build_damage_concern
+from sunder.history.concerns import CONCERN, Concern, build_damage_concern
 from sunder.history.op import NEMESIS, SHORT_VALUES, Op
-
-if TYPE_CHECKING:
-    from sunder.history.history import Operation
 
 
 def _rename_slips(op: Op) -> Op:
@@ -48,16 +44,17 @@ EVENTS: dict[str, Callable[[Op], Op]] = {
 """Converts an event of the probe or the nemesis that has just been decoded, by its `f`."""
 
 
-def derive_concerns(operations: Iterable[Operation]) -> Iterator[tuple[Operation, Concern]]:
-    """Yields the concerns that have no observation of their own, each with the operation of the harness that has it."""
-    for op in operations:
-        if op.f == SHORT_VALUES and op.meta.get("damaged"):
-            yield op, build_damage_concern(str(op.value))
-        elif op.process == NEMESIS:
-            text = str(_as_dict(_as_dict(op.value).get("after")).get("unconfirmed"))
-            node, is_outside, _ = text.partition(" writes to ")
-            if is_outside:
-                yield op, Concern("storage", node, text)
+def derive_concern(done: Op) -> Op | None:
+    """Returns the completion of an observation `concern`, if this completion of the harness had it as a detail."""
+    text = str(_as_dict(_as_dict(done.value).get("after")).get("unconfirmed"))
+    node, is_outside, _ = text.partition(" writes to ")
+    if done.f == SHORT_VALUES and done.meta.get("damaged"):
+        concern = build_damage_concern(str(done.value))
+    elif done.process == NEMESIS and is_outside:
+        concern = Concern("storage", node, text)
+    else:
+        return None
+    return replace(done, f=CONCERN, value=to_builtins(concern))
 
 
 def _as_dict(value: object) -> dict[str, Any]:

@@ -1,6 +1,5 @@
 """The command line: finds the command, runs it, and turns every error into one sentence and an exit code."""
 
-import io
 import os
 import sys
 import time
@@ -8,6 +7,7 @@ import traceback
 from collections.abc import Sequence
 from contextlib import suppress
 from copy import copy
+from io import TextIOWrapper
 from typing import NoReturn, cast
 
 import click
@@ -181,8 +181,8 @@ def _complain(message: str, code: int) -> int:
 def main() -> NoReturn:
     """Runs the command `sunder`."""
     processes.exit_with_parent()
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")  # the locale may lack a character of a key or a log
+    if sys.stdout:  # the locale may lack a character of a key or a log
+        cast("TextIOWrapper", sys.stdout).reconfigure(errors="backslashreplace")
     code = exits.INTERRUPTED
     # A second Ctrl-C may come while the first one is handled.
     with suppress(KeyboardInterrupt), processes.interruptible():

@@ -1,9 +1,11 @@
-"""Histories and schedules of earlier releases are read in today's form."""
+"""Histories, captures and schedules of earlier releases are read in today's form."""
 
 from contextlib import closing
 
+import msgspec
 import pytest
 
+from sunder.history import capture
 from sunder.history.journal import read_journal
 from sunder.history.op import SHORT_VALUES
 from sunder.history.stream import JournalStream
@@ -59,3 +61,19 @@ def test_a_file_error_has_killed_its_node_unless_it_says_otherwise(more, kills):
     recovered = Schedule.from_history(read_journal(f"{header}\n{event}\n".encode()))
     saved = load_schedule(f'{{"format":"sunder-schedule","faults":[{{"time":0,"fault":{fault}}}]}}'.encode())
     assert [each.faults[0].fault.kills for each in (recovered, saved)] == [kills, kills]
+
+
+def test_the_notes_of_a_capture_get_their_kinds(tmp_path):
+    """02dbbeb03 has captured these events, with seven fields each."""
+    happened = [
+        ("write", "/var/lib/sunder/records", b'3d8fe71b {"Key":"k6","Value":"31"}\n'),
+        ("note", "", b"loses power: no sync completes from now on"),
+        ("note", "", b"the process kv ends"),
+        ("note", "", b"the disk drops 4 and tears 1 of the last 10 writes to records"),
+        ("note", "", b"the process kv starts"),
+    ]
+    events = [(at, kind, "n2", target, text, None, None) for at, (kind, target, text) in enumerate(happened)]
+    (file := tmp_path / "capture").write_bytes(capture.pack(msgspec.msgpack.encode(events), 0))
+    read = capture.read(file)
+    assert [each.kind for each in read] == ["write", "note", "exit", "disk", "start"]
+    assert read[3].target == "/var/lib/sunder/records"

@@ -50,9 +50,10 @@ def test_an_old_run_keeps_its_planted_bug(frozen: Path) -> None:
         assert inputs.read(path).settings.planted_bug == bug
 
 
-def test_an_old_run_is_explained_and_gets_a_report(frozen: Path) -> None:
+def test_an_old_run_is_explained_and_gets_a_report(frozen: Path, capfd: pytest.CaptureFixture[str]) -> None:
     code, words = {"valid": (0, "no anomaly"), "invalid": (1, "set_full/lost")}[frozen.name]
-    assert words in printed(["explain", str(frozen), "--budget", "0"], code).out
+    said = printed(["explain", str(frozen), "--budget", "0"], code).out
+    assert words in said + capfd.readouterr().out  # a planted bug may need its own process
     printed(["report", str(frozen)])
     assert (frozen / "report.html").is_file()
 
