@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from sunder.checkers.health.deviations import Doubt
 from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.health.gaps import GapDoubt
+from sunder.checkers.kinds import Category
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
@@ -66,6 +67,16 @@ class Decision(msgspec.Struct, frozen=True, kw_only=True):
     obligations: tuple[Obligation, ...] = ()
     """Everything that the run had to prove, each with its status: met, broken, open or waived."""
 
+    @property
+    def reason(self) -> str:
+        """`message` without the verdict, with which it begins."""
+        return self.message.removeprefix(f"{self.verdict}: ")
+
+    @property
+    def subject(self) -> str:
+        """The checker or the open obligation that `message` is about. Empty if the run is valid, or nothing was judged."""
+        return _conclude(self.checks, self.obligations)[1]
+
 
 HARNESS = "harness"
 """The verdict for a failure of sunder has this name in place of a checker's name."""
@@ -75,8 +86,8 @@ FAILED = "sunder failed"
 PROGRESS = "progress"
 """The obligation that is open if sunder stopped a run because its simulated time hardly advanced."""
 
-MayExplain = Callable[[str, Anomaly], bool]
-"""Says whether an error of sunder may have caused an anomaly of the checker with this name."""
+MayExplain = Callable[[Anomaly], bool]
+"""Says whether an error of sunder may have caused an anomaly."""
 
 
 def obligations(header: Header, checkers: Iterable[str], *, is_run: bool = True) -> tuple[str, ...]:
@@ -139,15 +150,15 @@ def decide(
 
     is_split = any(o.status is Status.OPEN and has_never_formed(by_checker.get(o.name)) for o in found)
 
-    def find_cause(checker: str, anomaly: Anomaly) -> str:
+    def find_cause(anomaly: Anomaly) -> str:
         if is_split:
             return "the cluster never formed"
         # An error of sunder never excuses a stack trace.
-        if failure and not anomaly.trace and failure(checker, anomaly):
+        if failure and not anomaly.trace and failure(anomaly):
             return FAILED
-        return next((d.text for d in doubts if d.explains(find_checker(checker), anomaly)), "")
+        return next((d.text for d in doubts if d.explains(anomaly)), "")
 
-    causes = {v.checker: [(each, find_cause(v.checker, each)) for each in v.anomalies] for v in verdicts}
+    causes = {v.checker: [(each, find_cause(each)) for each in v.anomalies] for v in verdicts}
     found = [_apply_causes(each, causes.get(each.checker, ()), failed=bool(failure)) for each in found]
     verdicts = [
         with_anomalies(v, [each for each, cause in causes[v.checker] if not cause] or v.anomalies)
@@ -162,10 +173,9 @@ def decide(
     checks = sorted(
         (_mark_if_judged(each, found, failed=bool(failure)) for each in verdicts), key=_importance
     )
-    verdict, message = _conclusion(checks, found)
-    return Decision(
-        verdict=verdict, message=f"{verdict}: {message}", checks=tuple(checks), obligations=tuple(found)
-    )
+    verdict, subject, text = _conclude(checks, found)
+    message = ": ".join(filter(None, (verdict, subject, text)))
+    return Decision(verdict=verdict, message=message, checks=tuple(checks), obligations=tuple(found))
 
 
 def _added_by(verdict: Verdict, names: Sequence[str]) -> list[str]:
@@ -196,8 +206,7 @@ def _status(name: str, verdict: Verdict) -> tuple[Status, str, Scope | None]:
     proofs = [each for each in verdict.proofs if each.obligation == name]
     if unmet := next((each for each in proofs if not each.is_met), None):
         return Status.OPEN, unmet.text, None
-    of_another = verdict.reason in (each.text for each in verdict.proofs)
-    if verdict.valid in (Valid.UNKNOWN, Valid.HARNESS_ERROR) and not of_another:
+    if verdict.valid in (Valid.UNKNOWN, Valid.HARNESS_ERROR) and not verdict.obligation:
         return Status.OPEN, verdict.reason, None
     if proofs:
         return Status.MET, proofs[0].text, proofs[0].scope
@@ -245,35 +254,36 @@ def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bo
 def _importance(verdict: Verdict) -> tuple[bool, ...]:
     """The sort key for verdicts: crashes and alarms come first, because other anomalies are often their consequences.
 
-    Lost data comes next, and then members whose data differs, because both last longer than a wrong answer. Among the
+    Lost data comes next, and then replicas that differ, because both last longer than a wrong answer. Among the
     rest, anomalies on the workload's keys come before those on keys that sunder added.
     """
-    found = find_checker(verdict.checker).finds if verdict.fails else ""
+    worst = verdict.anomalies[0] if verdict.fails and verdict.anomalies else None
+    category = worst and worst.category
     return (
         verdict.checker != HARNESS,
-        found != "crash",
-        found != "alarm",
-        not (verdict.fails and verdict.loses and found != "delivery"),
-        found != "loss",
-        found != "divergence",
-        verdict.fails and any(is_own_key(each.key) for each in verdict.anomalies[:1]),
+        *(
+            category is not each
+            for each in (Category.CRASH, Category.ALARM, Category.LOSS, Category.DIVERGENCE)
+        ),
+        worst is not None and is_own_key(worst.key),
     )
 
 
-def _conclusion(checks: Sequence[Verdict], found: Sequence[Obligation]) -> tuple[Valid, str]:
+def _conclude(checks: Sequence[Verdict], found: Sequence[Obligation]) -> tuple[Valid, str, str]:
+    """Returns the verdict, the checker or obligation that decides it, and the reason."""
     if broken := [verdict for verdict in checks if verdict.fails]:
         also = f"; also invalid: {', '.join(v.checker for v in broken[1:])}" if broken[1:] else ""
-        return Valid.INVALID, f"{broken[0].checker}: {broken[0].reason}{also}"
+        return Valid.INVALID, broken[0].checker, broken[0].reason + also
     if error := next((verdict for verdict in checks if verdict.valid is Valid.HARNESS_ERROR), None):
-        return Valid.HARNESS_ERROR, f"{error.checker}: {error.reason}"
+        return Valid.HARNESS_ERROR, error.checker, error.reason
     if unproved := sort_open(found):
-        return Valid.UNKNOWN, f"{unproved[0].name}: {unproved[0].text}"
+        return Valid.UNKNOWN, unproved[0].name, unproved[0].text
     passed = dict.fromkeys(each.checker for each in found if each.status is Status.MET)
     if not passed:
-        return Valid.UNKNOWN, "nothing was judged"
+        return Valid.UNKNOWN, "", "nothing was judged"
     waived = [each.name for each in found if each.status is Status.WAIVED]
     without = f", but the user has waived {', '.join(waived)}" if waived else ""
-    return Valid.VALID, f"all checks passed ({', '.join(passed)}){without}"
+    return Valid.VALID, "", f"all checks passed ({', '.join(passed)}){without}"
 
 
 def sort_open(found: Iterable[Obligation]) -> list[Obligation]:

@@ -6,13 +6,14 @@ from typing import Any, cast
 
 import msgspec
 
-from sunder.checkers.verdict import Checker
+from sunder.checkers.verdict import Checker, make_plain_checker
 from sunder.registry import Registry
 
 BUILT_IN = """
-    dynamo.lost_writes dynamo.siblings dynamo.resurrection dynamo.convergence dynamo.durability
+    dynamo.lost_writes dynamo.durability collections.set_full collections.cart
+    dynamo.siblings dynamo.resurrection dynamo.convergence
     registers.sessions registers.causal registers.sequential registers.linearizability
-    collections.set_full collections.cart collections.counter transactions.isolation:transactions transactions.bank
+    collections.counter transactions.isolation:transactions transactions.bank
     collections.queue collections.partitioned_log registers.watch registers.lock transactions.write_skew
     collections.unique_ids dynamo.invariants health.availability health.outages registers.staleness health.logs
     health.crashes health.properties health.formation health.digests health.preload health.resources health.faults
@@ -33,7 +34,7 @@ CHECKERS = Registry[type[Checker]]("checker", dict(map(_locate, BUILT_IN)))
 
 def find_checker(name: str) -> type[Checker]:
     """Returns a checker's class, to read its attributes. If its plugin is not loaded, returns a class with the defaults."""
-    return CHECKERS.get(name) or type("Missing", (Checker,), {"name": name})
+    return CHECKERS.get(name) or make_plain_checker(name)
 
 
 def also_read(checkers: Iterable[str]) -> set[str]:

@@ -9,7 +9,7 @@ import msgspec
 
 from sunder.checkers.health.restore import timelines
 from sunder.checkers.registry import CHECKERS, explain_malformed
-from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude
+from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude, label
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
 from sunder.history.history import History, Malformed, TooLarge, Undecidable
@@ -94,10 +94,7 @@ def _with_witnesses(history: History, verdicts: list[Verdict], around: Around) -
         checkers, source = [CHECKERS[each.checker]() for each in verdicts], Source(history)
         minimal = minimise_witnesses(history, ordered, checkers)
         minimal = [weigh_readings(source, *each) for each in zip(minimal, checkers, strict=True)]
-        verdicts = [
-            damage.explain_damage(history, v, again, original) if (again := judge(v)) else v
-            for v, original in zip(minimal, verdicts, strict=True)
-        ]
+        verdicts = [damage.explain_damage(history, v, again) if (again := judge(v)) else v for v in minimal]
     return verdicts
 
 
@@ -123,7 +120,8 @@ def run_checker(name: str, history: History, around: Around = nullcontext) -> Ve
             found = CHECKERS[name]().check(history)
             if found.valid is Valid.VALID and not history.answered:
                 return msgspec.structs.replace(found, valid=Valid.UNKNOWN, reason=UNANSWERED)
-            return found
+            # A user's checker need not call `conclude`.
+            return msgspec.structs.replace(found, anomalies=tuple(label(CHECKERS[name], found.anomalies)))
     except (TooLarge, MemoryError) as problem:
         why = str(problem) or "the checker needs more memory than allowed"
         return conclude(history, name, undecided=f"{why} (raise --memory)")

@@ -4,12 +4,13 @@ import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
-from functools import partial
+from functools import cache, partial
 from operator import attrgetter
 from typing import Any, ClassVar, Literal, TypeVar
 
 import msgspec
 
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.history import plural
 from sunder.history.errors import GARBLED
@@ -66,7 +67,10 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     unnecessary operations.
     """
 
+    checker: str = ""
     kind: str
+    category: Category = Category.WRONG_ANSWER
+    """What sort of failure its checker declares this kind to be. `conclude` sets this, and `checker`."""
     key: Any = None
     message: str
     witness: tuple[int, ...] = ()
@@ -82,7 +86,11 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     table: tuple[tuple[str, ...], ...] = ()
     """Rows of text that explain the anomaly better than its operations do. The first row has the titles."""
     origin: str = ""
-    """Identifies the bug behind an alarm of the database: the kind of alarm, and the top frames of the database's code."""
+    """The cause, if the run identifies it. For an alarm: the kind of alarm, and the top frames of the database's code."""
+    error: str = ""
+    """The type of the error at these frames, such as `KeyError`. It tells two bugs in one function apart."""
+    quote: str = ""
+    """The line of a node's log that `message` quotes."""
     node: str = ""
     """The node that has crashed, raised an alarm, hung, or differs from the others. Empty if no single node has."""
     at_ns: int | None = None
@@ -106,7 +114,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_loss(self) -> bool:
         """Whether it means lost data."""
-        return self.kind in LOST or self.newer_value == "gone"
+        return self.category is Category.LOSS
 
 
 class Proof(msgspec.Struct, frozen=True):
@@ -120,6 +128,8 @@ class Proof(msgspec.Struct, frozen=True):
     """What the proof covers. Only a proof that covers something is met."""
     is_untested: bool = False
     """Whether it is open only because this seed happened not to test it. Other seeds of a campaign can then prove it."""
+    not_judged: str = ""
+    """What it leaves out, although it is met. `conclude` adds this to the verdict."""
 
     def __post_init__(self) -> None:
         if self.is_met and not (self.scope and self.scope.count > 0):
@@ -128,9 +138,9 @@ class Proof(msgspec.Struct, frozen=True):
             msgspec.structs.force_setattr(self, "text", f"the history has no {unit} that could prove it")
 
 
-def mark_met(obligation: str, evidence: str, scope: Scope) -> Proof:
+def mark_met(obligation: str, evidence: str, scope: Scope, not_judged: str = "") -> Proof:
     """Says that the history proves an obligation. `evidence` says what was seen. With an empty scope, it stays open."""
-    return Proof(obligation, True, evidence, scope)
+    return Proof(obligation, True, evidence, scope, not_judged=not_judged)
 
 
 def mark_unmet(obligation: str, reason: str) -> Proof:
@@ -161,16 +171,20 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
     """What a valid verdict does not exclude, such as stale reads of a set. Empty if the checker judged everything."""
     proofs: tuple[Proof, ...] = ()
     """One for each obligation of the checker. An obligation without a proof is never met."""
+    obligation: str = ""
+    """The one obligation that `reason` leaves open. Empty if an unknown verdict leaves all of them open."""
+    overview: str = ""
+    """A summary of all anomalies, with which `reason` begins."""
 
     @property
     def fails(self) -> bool:
         """Whether this result makes the run invalid."""
         return self.judged and self.valid is Valid.INVALID
 
-    @property
-    def loses(self) -> bool:
-        """Whether the worst anomaly means lost data."""
-        return bool(self.anomalies) and self.anomalies[0].kind in LOST
+    def reword(self, anomalies: Sequence[Anomaly]) -> "Verdict":
+        """Returns an invalid verdict with the same anomalies in another order or in other words."""
+        reason = ": ".join(filter(None, (self.overview, reason_of(anomalies, self.more))))
+        return msgspec.structs.replace(self, anomalies=tuple(anomalies), reason=reason)
 
     def by_kind(self) -> list[tuple[Anomaly, int]]:
         """Returns one example of each kind of anomaly, worst first, and how often this kind occurs."""
@@ -180,20 +194,6 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
 
 
 ANOMALIES_MAX = 20
-
-LOST = frozenset(
-    [
-        "lost",
-        "lost-commit",
-        "vanished",
-        "rolled-back",
-        "clobbered",
-        "clobbered-in-order",
-        "too-low",
-        "inconsistent-offset",
-    ]
-)
-"""Kinds of anomaly that mean lost data. Every list of anomalies begins with them."""
 
 
 class OverBudget(Undecidable):
@@ -210,16 +210,12 @@ class Checker:
     """The name for `--checkers`."""
     claim: ClassVar[str] = ""
     """What holds if it finds no anomaly, such as "no id is generated twice"."""
-    rank: ClassVar[tuple[str, ...]] = ()
-    """Its kinds of anomaly, worst first."""
+    rank: ClassVar[tuple[Kind | str, ...]] = ()
+    """Its kinds of anomaly, worst first. A `Kind` also declares a title and a category. A plain name has the defaults."""
+    sorts_anomalies: ClassVar[bool] = False
+    """Whether `check` puts its anomalies in order itself. Otherwise, `conclude` sorts them by `rank`."""
     subject: ClassVar[Literal["answers", "replicas", "run"]] = "answers"
     """What it judges: the answers that clients got, the replicas after the heal, or the nodes and faults of any run."""
-    finds: ClassVar[Literal["crash", "alarm", "loss", "divergence", "delivery", "outage", ""]] = ""
-    """The category of its anomalies. Crashes are reported first, then alarms, losses and divergence.
-
-    `delivery` means that messages were delivered wrongly, which does not count as lost data. An `outage` in a run with
-    a crash does not count as a separate bug.
-    """
 
     # When it counts
     guarantee: ClassVar[Any] = None
@@ -285,6 +281,27 @@ class Checker:
         raise NotImplementedError
 
     @classmethod
+    def list_kinds(cls) -> list[str]:
+        """Returns the names of the kinds in `rank`."""
+        return [each.name if isinstance(each, Kind) else each for each in cls.rank]
+
+    @classmethod
+    def find_kind(cls, name: str) -> Kind:
+        """Returns a kind as `rank` declares it. By default, `lost` means lost data, and any other name a wrong answer."""
+        default = Kind(name, category=Category.LOSS if name == "lost" else Category.WRONG_ANSWER)
+        return next((each for each in cls.rank if isinstance(each, Kind) and each.name == name), default)
+
+    @classmethod
+    def reports(cls, *categories: Category) -> bool:
+        """Whether it declares a kind with one of these categories."""
+        return any(cls.find_kind(name).category in categories for name in cls.list_kinds())
+
+    @classmethod
+    def categorize(cls, anomaly: Anomaly) -> Category:
+        """Returns the category of one of its anomalies. Override this if the kind alone does not decide it."""
+        return cls.find_kind(anomaly.kind).category
+
+    @classmethod
     def proves_early(cls) -> bool:
         """Whether no later operation can refute an anomaly, so that `--fail-fast` may end a run at it."""
         return cls.keeps_anomalies or not cls.needs_final_reads
@@ -316,6 +333,12 @@ class Checker:
     def list_files(cls, verdict: Verdict) -> Mapping[str, str]:
         """Returns the content of its own files for the run folder, by name."""
         return {}
+
+
+@cache
+def make_plain_checker(name: str) -> type[Checker]:
+    """Returns a checker with this name whose traits are all the defaults."""
+    return type("Plain", (Checker,), {"name": name})
 
 
 def is_guaranteed(history: History, checker: str) -> bool:
@@ -396,8 +419,9 @@ def select_shown(anomalies: Sequence[T], kind: Callable[[T], Hashable]) -> list[
 class Findings:
     """Collects anomalies. Counts all of them, but describes only the worst, because a large history may have millions."""
 
-    def __init__(self, rank: Sequence[str]) -> None:
-        self.rank = rank
+    def __init__(self, checker: Checker) -> None:
+        self._rank = checker.list_kinds()
+        self._losses = {name for name in self._rank if checker.find_kind(name).category is Category.LOSS}
         self.kinds = Counter[str]()
         self._kept: list[tuple[tuple[bool, int, bool, list[int]], Callable[[], Anomaly]]] = []
 
@@ -409,7 +433,7 @@ class Findings:
         If `key` is one of sunder's own keys, the anomaly ranks below those on the workload's keys.
         """
         self.kinds[kind] += 1
-        place = kind not in LOST, self.rank.index(kind), is_own_key(key), sorted({*witness})
+        place = kind not in self._losses, self._rank.index(kind), is_own_key(key), sorted({*witness})
         self._kept.append((place, partial(explain, *of)))
         if len(self._kept) > 50 * ANOMALIES_MAX:
             self._drop()
@@ -420,7 +444,7 @@ class Findings:
 
     def _drop(self) -> None:
         in_order = sorted(self._kept, key=lambda each: each[0])
-        self._kept = select_shown(in_order, lambda each: self.rank[each[0][1]])
+        self._kept = select_shown(in_order, lambda each: each[0][1])
 
     def worst(self) -> list[Anomaly]:
         self._drop()
@@ -432,21 +456,29 @@ def is_about_own_operations(history: History, anomaly: Anomaly) -> bool:
     return is_own_key(anomaly.key) or min(anomaly.witness, default=0) > history.phases.get("heal", NEVER)
 
 
+def label(checker: type[Checker], anomalies: Iterable[Anomaly]) -> list[Anomaly]:
+    """Returns the anomalies with the name of their checker, and with the categories that it declares."""
+    return [
+        msgspec.structs.replace(each, checker=checker.name, category=checker.categorize(each))
+        for each in anomalies
+    ]
+
+
 def _sort_anomalies(
-    history: History, checker: Checker | str, anomalies: list[Anomaly], kinds: Counter[str]
+    history: History, checker: type[Checker], anomalies: list[Anomaly], kinds: Counter[str]
 ) -> list[Anomaly]:
     """Puts lost data first, and then the workload's operations before sunder's own. The first anomaly is the headline.
 
     All kinds of lost data count as one symptom (harness/judging/failure.py), so the most common one comes first. Other
     kinds keep the order of the checker's `rank`, because the first of them names the failure.
     """
-    if isinstance(checker, str) or not checker.rank:
-        return sorted(anomalies, key=lambda a: (a.kind not in LOST, is_own_key(a.key)))
+    if checker.sorts_anomalies or not (rank := checker.list_kinds()):
+        return sorted(anomalies, key=lambda a: (not a.is_loss, is_own_key(a.key)))
 
     def place(a: Anomaly) -> tuple[Any, ...]:
         is_own = is_about_own_operations(history, a) if checker.subject == "answers" else is_own_key(a.key)
-        common = kinds[a.kind] if a.kind in LOST else 0
-        return not a.is_loss, is_own, -common, checker.rank.index(a.kind), a.witness
+        common = kinds[a.kind] if a.is_loss else 0
+        return not a.is_loss, is_own, -common, rank.index(a.kind), a.witness
 
     return sorted(anomalies, key=place)
 
@@ -472,18 +504,19 @@ def conclude(
     kind. By default, the verdict affects the run's verdict only if the header declares the guarantee. `judged`
     overrides this. If one of the `proofs` is not met, the verdict cannot be 'valid'.
     """
-    name, rank = (checker, ()) if isinstance(checker, str) else (checker.name, checker.rank)
+    declared = make_plain_checker(checker) if isinstance(checker, str) else type(checker)
+    name = declared.name
     kinds: Counter[str] | None = None
     if isinstance(anomalies, Findings):
         kinds, anomalies = anomalies.kinds, anomalies.worst()
-    anomalies = [*anomalies]
+    anomalies = label(declared, anomalies)
     kinds = kinds or Counter(a.kind for a in anomalies)
-    anomalies = _sort_anomalies(history, checker, anomalies, kinds)
+    anomalies = _sort_anomalies(history, declared, anomalies, kinds)
     described = tuple(select_shown(anomalies, attrgetter("kind", "obligation")))
     more = kinds.total() - len(described)
     found: dict[str, Any] = {**(msgspec.to_builtins(counts) if counts else {}), **(evidence or {})}
-    if rank:
-        found["kinds"] = {kind: kinds[kind] for kind in rank if kinds[kind]}
+    if declared.rank and not declared.sorts_anomalies:
+        found["kinds"] = {kind: kinds[kind] for kind in declared.list_kinds() if kinds[kind]}
     elif kinds:
         found["kinds"] = dict(kinds)
     if not isinstance(undecided, str):
@@ -493,7 +526,8 @@ def conclude(
     if scope is not None and not (described or undecided):
         proofs += (mark_met(name, _summarize(found), scope),)
     unproved = "" if proofs else f"the checker {name} {NO_SCOPE}"
-    undecided = undecided or next((each.text for each in proofs if not each.is_met), unproved)
+    unmet = None if described or undecided else next((each for each in proofs if not each.is_met), None)
+    undecided = undecided or (unmet.text if unmet else unproved)
     if described:
         valid, reason = Valid.INVALID, reason_of(described, more)
     else:
@@ -506,8 +540,11 @@ def conclude(
         anomalies=described,
         more=more,
         evidence=found,
-        not_judged="; ".join(dict.fromkeys(filter(None, not_judged))),
+        not_judged="; ".join(
+            dict.fromkeys(filter(None, (*(each.not_judged for each in proofs), *not_judged)))
+        ),
         proofs=proofs,
+        obligation=unmet.obligation if unmet else "",
     )
 
 
@@ -529,7 +566,7 @@ def with_anomalies(verdict: Verdict, kept: Sequence[Anomaly]) -> Verdict:
         return verdict
     evidence = verdict.evidence | {"kinds": dict(Counter(each.kind for each in kept))}
     return msgspec.structs.replace(
-        verdict, anomalies=tuple(kept), more=0, reason=reason_of(kept, 0), evidence=evidence
+        verdict, anomalies=tuple(kept), more=0, overview="", reason=reason_of(kept, 0), evidence=evidence
     )
 
 

@@ -171,6 +171,8 @@ class Match(msgspec.Struct, frozen=True, omit_defaults=True):
     """The first lines of the report, with its stack trace."""
     file: str = ""
     """The path of the log file on the node. Empty for the node's own output."""
+    signal: str | None = None
+    """If the frames are not from the log, but from the stack at an exit: the signal of that exit, or ""."""
 
     @property
     def is_alarm(self) -> bool:

@@ -7,7 +7,7 @@ from enum import Flag, auto
 class Harm(Flag):
     """The effects that a fault can have.
 
-    Each fault declares its own, and checkers/health/excuses.py says which symptoms they excuse.
+    Each fault declares its own, and checkers/health/excuses.py says which incidents they excuse.
     """
 
     DOWN = auto()

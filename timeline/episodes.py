@@ -80,7 +80,7 @@ class Episode:
     subject: Subject
     harm: Harm
     possible: Span
-    """From the request to inject the fault until the proof that it was healed. Only this span can excuse a symptom."""
+    """From the request to inject the fault until the proof that it was healed. Only this span can excuse an incident."""
     certain: Span | None = None
     """From the proof that the fault took effect until its heal began. Only this span counts as time under the fault."""
     heal: type[Heal] | None = None

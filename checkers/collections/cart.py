@@ -11,6 +11,7 @@ import msgspec
 from sunder.checkers.collections.elements import impossible_elements, lost_element, presence
 from sunder.checkers.figures.counts import Fate
 from sunder.checkers.figures.elements import list_fates, reads_by_key
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation
@@ -33,11 +34,16 @@ class Cart(Checker):
     name = "cart"
     claim = "items stay in the cart until they are removed, and then stay out"
     guarantee = bool
-    finds = "loss"
     judges_windows = True
     key_holds = "values"
     first_anomaly = "by-write"
-    rank = ("lost", "came-back", "duplicate", "phantom", "failed-but-visible")
+    rank = (
+        Kind("lost", "Lost item", Category.LOSS),
+        Kind("came-back", "Item came back"),
+        Kind("duplicate", "Duplicate item"),
+        Kind("phantom", "Phantom item"),
+        Kind("failed-but-visible", "Failed add is visible"),
+    )
 
     def check(self, history: History) -> Verdict:
         counts = CartCounts()

@@ -14,6 +14,7 @@ from typing import Any, TypeGuard
 
 from sunder.checkers.consistency import CounterObject, judge_order
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, CounterGuarantee, guarantee_of
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     OPERATIONS_MAX,
@@ -127,12 +128,18 @@ class Counter(Checker):
     judges_windows = True
     key_holds = "counter"
     first_anomaly = "by-write"
-    rank = ("too-low", "phantom", "too-high", "no-sum", "impossible-answer")
+    rank = (
+        Kind("too-low", "Counter too low", Category.LOSS),
+        Kind("phantom", "Phantom value"),
+        Kind("too-high", "Counter too high"),
+        Kind("no-sum", "Impossible sum"),
+        "impossible-answer",
+    )
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, CounterGuarantee)
         final = guarantee.reads == "final"
-        found = Findings(self.rank)
+        found = Findings(self)
         found.include(garbled_answers(history, "read"))
         acknowledged = judged = 0
         tested = False

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, cast
 
 import msgspec
 
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.transactions.cycles import cycles
 from sunder.checkers.transactions.dependencies import Dependency, Graph
@@ -67,14 +68,14 @@ class PartitionedLog(Checker):
     only_if_guaranteed = True
     first_anomaly = "by-write"
     rank = (
-        "phantom",
+        Kind("phantom", "Phantom record"),
         "failed-but-delivered",
-        "G1c",
-        "inconsistent-offset",
-        "lost",
-        "duplicate",
-        "reordered",
-        "skipped",
+        Kind("G1c", "Circular information flow"),
+        Kind("inconsistent-offset", category=Category.LOSS),
+        Kind("lost", "Lost record", Category.LOSS),
+        Kind("duplicate", "Duplicate record"),
+        Kind("reordered", "Records out of order"),
+        Kind("skipped", "Skipped record"),
     )
 
     def check(self, history: History) -> Verdict:

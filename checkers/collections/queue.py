@@ -14,6 +14,7 @@ from operator import attrgetter
 from typing import Any, NamedTuple, cast
 
 from sunder.checkers.guarantees import QueueGuarantee, guarantee_of
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, how_often
 from sunder.history import plural
@@ -70,7 +71,14 @@ class Queue(Checker):
     other_levels = {"fifo": {"order": "fifo"}}
     only_if_guaranteed = True
     first_anomaly = "by-write"
-    rank = ("phantom", "failed-but-delivered", "lost", "duplicate", "reordered", "false-empty")
+    rank = (
+        Kind("phantom", "Phantom message"),
+        "failed-but-delivered",
+        Kind("lost", "Lost message", Category.LOSS),
+        Kind("duplicate", "Duplicate message"),
+        Kind("reordered", "Messages out of order"),
+        Kind("false-empty", "Queue falsely empty"),
+    )
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, QueueGuarantee)

@@ -25,6 +25,7 @@ from sunder.checkers.collections.elements import (
 from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.figures.elements import Reads, reads_by_key
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, Consistency, SetGuarantee
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history import plural
@@ -39,15 +40,14 @@ class SetFull(Checker):
     claim = "every acknowledged element stays in the set"
     guarantee = bool | SetGuarantee
     levels = CONSISTENCY_LEVELS
-    finds = "loss"
     judges_windows = True
     key_holds = "values"
     first_anomaly = "by-write"
     rank = (
-        "lost",
-        "duplicate",
-        "phantom",
-        "failed-but-visible",
+        Kind("lost", "Lost element", Category.LOSS),
+        Kind("duplicate", "Duplicate element"),
+        Kind("phantom", "Phantom element"),
+        Kind("failed-but-visible", "Failed add is visible"),
         "contradictory-reads",
         "out-of-order",
         "stale-read",
@@ -119,7 +119,7 @@ class SetFull(Checker):
             reason = f"{len(lost):,} of {plural.count(known, 'known element')} are lost"
             if uncertain := counts.never_read + counts.unanswered:
                 reason += f" ({uncertain:,} more are uncertain, because their add got no answer or no read followed)"
-            return msgspec.structs.replace(verdict, reason=f"{reason}: {verdict.reason}")
+            return msgspec.structs.replace(verdict, overview=reason).reword(verdict.anomalies)
         return verdict
 
 

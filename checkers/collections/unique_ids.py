@@ -13,6 +13,7 @@ from typing import Any
 
 from sunder.checkers.consistency import not_judged_unless_linearizable
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, UniqueIdsGuarantee, guarantee_of
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import History, Operation
@@ -26,6 +27,8 @@ class UniqueIds(Checker):
     levels = CONSISTENCY_LEVELS
     only_if_guaranteed = True
     first_anomaly = "by-prefix"
+    rank = (Kind("duplicate", "Duplicate id"), Kind("went-back", "Time stamps went back"))
+    sorts_anomalies = True
 
     def check(self, history: History) -> Verdict:
         first: dict[Any, Operation] = {}

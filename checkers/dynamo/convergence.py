@@ -31,6 +31,7 @@ from sunder.checkers.health.agreement import (
     read_times,
     rounds,
 )
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.registers.version_graph import Expiry, Graph, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
@@ -76,7 +77,15 @@ class Convergence(Checker):
     also_reads = ("lost_writes",)
     needs_recovery = True
     key_holds = "values"
-    rank = ("hint-lost", "undelivered", "diverged", "ring-unsettled", "digests-differ", "slow", "restless")
+    rank = (
+        Kind("hint-lost", "Lost hint", Category.DIVERGENCE),
+        Kind("undelivered", "Undelivered hint", Category.DIVERGENCE),
+        Kind("diverged", "Diverged replicas", Category.DIVERGENCE),
+        Kind("ring-unsettled", "Ring not settled"),
+        Kind("digests-differ", "Different digests", Category.DIVERGENCE),
+        Kind("slow", "Slow convergence"),
+        Kind("restless", "Endless anti-entropy"),
+    )
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, ConvergenceGuarantee)

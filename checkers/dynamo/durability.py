@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.guarantees import DurabilityGuarantee, guarantee_of
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -39,10 +40,9 @@ class Durability(Checker):
     claim = "each acknowledged write is on as many nodes as its client asked for"
     subject = "replicas"
     guarantee = bool | DurabilityGuarantee
-    finds = "loss"
     key_holds = "values"
     first_anomaly = "by-write"
-    rank = ("too-few-copies",)
+    rank = (Kind("too-few-copies", "Lost copy", Category.DIVERGENCE),)
 
     def check(self, history: History) -> Verdict:
         primaries, quiet = find_primaries(history), stage(history, "quiet")
@@ -50,7 +50,7 @@ class Durability(Checker):
         silent = bool(silent_hint_holders(history))
         asked = guarantee_of(history, self.name, DurabilityGuarantee)
         measured = "" if is_guaranteed(history, self.name) else " (which this system does not guarantee)"
-        counts, found = DurabilityCounts(), Findings(self.rank)
+        counts, found = DurabilityCounts(), Findings(self)
         for key, graph in version_graphs(history).items():
             acknowledged = graph.acknowledged
             if not acknowledged or graph.expiring:

@@ -19,6 +19,7 @@ from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.figures.ending import Ending
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.guarantees import Losses
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.registers.overwrites import (
     UNORDERED,
     Overwrites,
@@ -69,25 +70,24 @@ class LostWrites(Checker):
     claim = "every acknowledged write is still there, or was replaced by a later one"
     guarantee = bool | Losses
     also_reads = ("convergence", "linearizability")
-    finds = "loss"
     judges_windows = True
     key_holds = "values"
     first_anomaly = "by-write"
     rank = (
-        "phantom",
-        "failed-but-visible",
-        "vanished",
-        "rolled-back",
-        "clobbered",
-        "clobbered-in-order",
-        "siblings",
+        Kind("phantom", "Phantom value"),
+        Kind("failed-but-visible", "Failed put is visible"),
+        Kind("vanished", "Lost write", Category.LOSS),
+        Kind("rolled-back", "Lost write", Category.LOSS),
+        Kind("clobbered", "Lost write", Category.LOSS),
+        Kind("clobbered-in-order", "Lost write", Category.LOSS),
+        Kind("siblings", "Several values"),
     )
 
     def check(self, history: History) -> Verdict:
         if history.once(is_plain):
             return self._check_registers(history)
         mode = history.once(order_of)
-        counts, found = LossCounts(), Findings(self.rank)
+        counts, found = LossCounts(), Findings(self)
         missing: list[Any] = []
         undecided: list[str] = []
         for account in _list_accounts(history):
@@ -110,7 +110,7 @@ class LostWrites(Checker):
         )
 
     def _check_registers(self, history: History) -> Verdict:
-        counts, found = RegisterLossCounts(), Findings(self.rank)
+        counts, found = RegisterLossCounts(), Findings(self)
         unordered = history.once(order_of) == UNORDERED
         missing: list[Any] = []
         undecided: list[str] = []

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.figures.account import Account, accounts_of
+from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.scope import Scope
@@ -38,7 +39,7 @@ class Resurrection(Checker):
     judges_windows = True
     key_holds = "values"
     first_anomaly = "by-write"
-    rank = ("resurrected",)
+    rank = (Kind("resurrected", "Old value is back"),)
 
     def check(self, history: History) -> Verdict:
         mode, judges_divergence = history.once(order_of), is_guaranteed(history, "convergence")

@@ -13,6 +13,7 @@ from sunder.checkers.dynamo.resurrection import old_value
 from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.figures.counts import SiblingCounts
 from sunder.checkers.guarantees import SiblingGuarantee, guarantee_of
+from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -55,11 +56,16 @@ class Siblings(Checker):
     needs_final_reads = False
     key_holds = "values"
     first_anomaly = "by-write"
-    rank = ("duplicate", "false-concurrency", "unresolved", "too-many")
+    rank = (
+        Kind("duplicate", "Duplicate sibling"),
+        Kind("false-concurrency", "False siblings"),
+        Kind("unresolved", "Unresolved sibling"),
+        Kind("too-many", "Too many siblings"),
+    )
 
     def check(self, history: History) -> Verdict:
         siblings_max = guarantee_of(history, self.name, SiblingGuarantee).siblings_max
-        accounts, found = accounts_of(history).values(), Findings(self.rank)
+        accounts, found = accounts_of(history).values(), Findings(self)
         for account in accounts:
             _explain_account(account, siblings_max, found)
         total = sum((each.siblings.counts for each in accounts), SiblingCounts())

@@ -8,13 +8,13 @@ Faults make even a correct database misbehave. This package uses five rules to d
 
 2. An episode has two time spans. The `certain` span runs from the proof that the fault took effect to the start of its
    heal. Only this span counts as time under a fault. The `possible` span runs from the request to inject the fault to
-   the proof that it was healed. Only this span can excuse a symptom.
+   the proof that it was healed. Only this span can excuse an incident.
 
-3. There is one table of excuses (`excuses.py`). An excuse is a rule that accepts a symptom as an expected result of a
-   fault. A row names symptoms, the harm that can cause them, on which nodes this harm must be, and when the excuse
+3. There is one table of excuses (`excuses.py`). An excuse is a rule that accepts an incident as an expected result of a
+   fault. A row names incidents, the harm that can cause them, on which nodes this harm must be, and when the excuse
    ends. No row names a specific fault. The user's `tolerance` adds rows.
 
-4. A checker describes what it sees as a symptom, and looks it up in the table. Without an excuse, the verdict is:
+4. A checker describes what it sees as an incident, and looks it up in the table. Without an excuse, the verdict is:
 
        errors.py                  an operation has failed                     unknown
        outages.py                 clients have waited longer than the limit   invalid

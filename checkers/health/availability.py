@@ -17,6 +17,7 @@ from sunder.checkers.guarantees import LoadGuarantee, guarantee_of
 from sunder.checkers.health import errors, failover, members, recovery, sentinels
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import explain_lateness
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -87,9 +88,16 @@ class Availability(Checker):
         errors.OBLIGATION: "each failed operation is left to a checker, or has a cause such as a fault",
         members.OBLIGATION: "each member still takes part in writes after the faults",
     }
-    finds = "outage"
     needs_recovery = True
     early_kinds = (recovery.HUNG_NODE, failover.NO_FAILOVER)
+    rank = (
+        Kind("unavailable-after-heal", "Unavailable key", Category.OUTAGE),
+        Kind("never-recovered", category=Category.OUTAGE),
+        Kind(recovery.HUNG_NODE, category=Category.OUTAGE),
+        Kind(failover.NO_FAILOVER, category=Category.OUTAGE),
+        Kind("broken-member", category=Category.OUTAGE),
+    )
+    sorts_anomalies = True
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

@@ -4,6 +4,7 @@ A concern is something suspicious that no operation of a client shows, such as a
 code that sees it records a `Concern`, and says whether it proves a bug. No checker needs a condition for it.
 """
 
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, mark_unmet
 from sunder.history.concerns import CONCERN, Concern
@@ -22,6 +23,8 @@ class Concerns(Checker):
         "storage": "{} keeps all its data where disk faults reach it",
         "giving-up": "{} gives up after a file error only because of this error",
     }
+    rank = (Kind("intact", "Damaged value"),)
+    sorts_anomalies = True
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

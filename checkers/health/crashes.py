@@ -12,7 +12,9 @@ import msgspec
 from sunder.checkers.guarantees import CrashGuarantee
 from sunder.checkers.health import deviations, logs, stops
 from sunder.checkers.health.excuses import Cover, Excuses
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.health.incidents import Incident, IncidentKind
+from sunder.checkers.health.origins import FATAL_SIGNALS
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -55,10 +57,6 @@ from sunder.timeline.episodes import Span, timeline_of
 from sunder.timeline.observations import is_partial, list_exits, read_observation, select_records
 from sunder.timeline.steps import INJECTION, list_nodes, seen_after
 
-FATAL_SIGNALS = {
-    f"exit status {128 + number}": f"SIG{name}"
-    for number, name in ((4, "ILL"), (5, "TRAP"), (6, "ABRT"), (7, "BUS"), (8, "FPE"), (11, "SEGV"))
-}
 """Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
 
 FINISHED, KILLED, TERMINATED = "exit status 0", "exit status 137", "exit status 143"
@@ -97,8 +95,14 @@ class Crashes(Checker):
     subject = "run"
     guarantee = bool | CrashGuarantee
     kinds = {"node": "{} never crashes, exits in time when stopped, and returns after every fault"}
-    finds = "crash"
     early_kinds = (stops.HUNG_STOP,)
+    rank = (
+        Kind("crash", category=Category.CRASH),
+        Kind("endless-loop", category=Category.CRASH),
+        Kind("no-start", category=Category.CRASH),
+        Kind(stops.HUNG_STOP, category=Category.CRASH),
+    )
+    sorts_anomalies = True
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
@@ -182,8 +186,8 @@ class _Node:
         """The latest exit of each program."""
         self._doubts: list[str] = []
         self._caused = 0
-        self.crashes: dict[tuple[str, bool], Anomaly] = {}
-        """The first crash for each origin. An exit that has a `gap` is kept separately from one that has none."""
+        self.crashes: dict[tuple[str, str, bool], Anomaly] = {}
+        """The first crash for each origin and error. An exit that has a `gap` is kept separately from one that has none."""
         self.excepted: list[str] = []
         self.unjudged: list[str] = []
 
@@ -191,7 +195,7 @@ class _Node:
         for seen in exits:  # no fault and no rule of the user excuses a loop
             if seen.exit.how == ENDLESS_LOOP:
                 loop = _describe_loop(self._history, seen)
-                self.crashes.setdefault((loop.origin, False), loop)
+                self.crashes.setdefault((loop.origin, loop.error, False), loop)
         exits = [each for each in exits if each.exit.how != ENDLESS_LOOP]
         own = [each for each in exits if not each.exit.child]
         for seen in own:
@@ -240,7 +244,7 @@ class _Node:
 
     def _add_crash(self, seen: Seen, alarm: Match | None) -> None:
         crash = _crash(self._history, seen, alarm)
-        self.crashes.setdefault((crash.origin, bool(seen.exit.gap)), crash)
+        self.crashes.setdefault((crash.origin, crash.error, bool(seen.exit.gap)), crash)
 
     def _add_early(self, seen: Seen, said: list[Match], *, is_final: bool) -> None:
         """Judges an exit before the run began.
@@ -413,7 +417,9 @@ def _may_give_up(excuses: Excuses, ended: Exit, child: Child) -> bool:
 def _follows_fault(excuses: Excuses, ended: Exit) -> bool:
     """Whether a process has ended during a fault, or soon after its heal."""
     return bool(
-        excuses.excuse(Symptom((Kind.MANAGED_EXIT,), Span(ended.running_ns, ended.at_ns), ended.node))
+        excuses.excuse(
+            Incident((IncidentKind.MANAGED_EXIT,), Span(ended.running_ns, ended.at_ns), ended.node)
+        )
     )
 
 
@@ -434,20 +440,20 @@ def _may_be_between(match: Match, begin_ns: int, end_ns: int) -> bool:
 def _excuse_exit(excuses: Excuses, ended: Exit, said: list[Match]) -> Cover | None:
     """Returns the cover that excuses an exit, or None. `said` has the matching log lines of this process."""
     alarm, signal = _alarm_before(ended, said), FATAL_SIGNALS.get(ended.how)
-    kinds = [*logs.classify_alarm(alarm)] if alarm else [Kind.PANIC]
+    kinds = [*logs.classify_alarm(alarm)] if alarm else [IncidentKind.PANIC]
     has_panicked = alarm is not None and (alarm.is_alarm or bool(alarm.where))
     if not (signal or has_panicked):
-        kinds[0] = Kind.PLAIN_EXIT
+        kinds[0] = IncidentKind.PLAIN_EXIT
     if signal in (None, "SIGABRT"):
-        kinds.append(Kind.ALARM)
+        kinds.append(IncidentKind.ALARM)
     else:  # a segmentation fault is never a deliberate exit, whatever the log said before
-        kinds = [Kind.PANIC] if Kind.PANIC in kinds else []
+        kinds = [IncidentKind.PANIC] if IncidentKind.PANIC in kinds else []
     # A node gives up when it begins its report, however long it then takes to exit.
     began_ns = (
         min(ended.running_ns, logs.span_of(alarm).end_ns) if alarm and has_panicked else ended.running_ns
     )
     lines = [(each.text, logs.span_of(each).end_ns) for each in said]
-    return excuses.excuse(Symptom(tuple(kinds), Span(began_ns, ended.at_ns), ended.node, lines=lines))
+    return excuses.excuse(Incident(tuple(kinds), Span(began_ns, ended.at_ns), ended.node, lines=lines))
 
 
 def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
@@ -473,12 +479,12 @@ def _is_caused(excuses: Excuses, ended: Exit, alarm: Match | None) -> bool:
 def _is_by_own_fault(excuses: Excuses, ended: Exit) -> bool:
     """Whether a command of a user's fault has ended the process."""
     if ended.how in (KILLED, TERMINATED, STOPPED, POD_DELETED):
-        kind = Kind.SIGNALLED_EXIT
+        kind = IncidentKind.SIGNALLED_EXIT
     elif ended.how in (FINISHED, "", UNSEEN, RESTARTED, VANISHED, MANAGED, LOOPED):
-        kind = Kind.CLEAN_EXIT
+        kind = IncidentKind.CLEAN_EXIT
     else:
         return False
-    return bool(excuses.excuse(Symptom((kind,), Span(ended.running_ns, ended.at_ns), ended.node)))
+    return bool(excuses.excuse(Incident((kind,), Span(ended.running_ns, ended.at_ns), ended.node)))
 
 
 def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers.health.logs import last_fault
-from sunder.checkers.verdict import Anomaly, Checker
+from sunder.checkers.verdict import Anomaly
 from sunder.history.alarms import DEVIATION, Deviation
 from sunder.history.history import NEVER, History
 from sunder.nemeses.fault import KILLING
@@ -37,10 +37,9 @@ class Doubt(NamedTuple):
     def text(self) -> str:
         return self.deviation.text
 
-    def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
-        if checker.finds in ("crash", "alarm"):
-            is_own = anomaly.obligation.partition(":")[2] == self.deviation.node
-            return is_own and not self.faults.isdisjoint(anomaly.context)
+    def explains(self, anomaly: Anomaly) -> bool:
+        if anomaly.category.breaks_node:
+            return anomaly.node == self.deviation.node and not self.faults.isdisjoint(anomaly.context)
         return max(anomaly.proof, default=NEVER) > self.damaged_from
 
 

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import DigestsGuarantee, guarantee_of
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -116,10 +117,13 @@ class Digests(Checker):
     name = "digests"
     claim = "all members report the same digest of their data whenever the clients rest"
     subject = "run"
-    finds = "divergence"
     guarantee = bool | DigestsGuarantee
     needs_recovery = True
-    rank = ("diverged", "other-position", LOOP)
+    rank = (
+        Kind("diverged", "Members differ", Category.DIVERGENCE),
+        Kind("other-position", "Members differ", Category.DIVERGENCE),
+        Kind(LOOP, category=Category.OUTAGE),
+    )
 
     def check(self, history: History) -> Verdict:
         limit_ns = guarantee_of(history, self.name, DigestsGuarantee).seconds_max * 1e9

@@ -22,7 +22,7 @@ COMMAND_SECONDS = 5
 
 
 class End(NamedTuple):
-    """How long an episode excuses a symptom."""
+    """How long an episode excuses an incident."""
 
     text: str
     list_spans: Callable[[FaultTimeline, Episode], Iterable[Span]]

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Proof, and_more, how_often, mark_met, mark_unmet
 from sunder.history import plural
@@ -66,11 +66,11 @@ OF_CLIENT: dict[ErrorClass, str] = {
 TRANSIENT: tuple[ErrorClass, ...] = ("unavailable", "timeout", "disconnected", "wrong-role", *UNSENT)
 """The classes of the errors of elections, of new connections, and of nodes that catch up."""
 
-SYMPTOMS: dict[ErrorClass, tuple[Kind, ...]] = {
-    **dict.fromkeys(TRANSIENT, (Kind.TRANSIENT_ERROR,)),
-    "connection-refused": (Kind.CLOSED_PORT,),
-    "damage": (Kind.DAMAGE_ERROR,),
-    "client-killed": (Kind.KILLED_CLIENT,),
+INCIDENTS: dict[ErrorClass, tuple[IncidentKind, ...]] = {
+    **dict.fromkeys(TRANSIENT, (IncidentKind.TRANSIENT_ERROR,)),
+    "connection-refused": (IncidentKind.CLOSED_PORT,),
+    "damage": (IncidentKind.DAMAGE_ERROR,),
+    "client-killed": (IncidentKind.KILLED_CLIENT,),
     "bug": (),
 }
 """What an error of each class counts as in the table of excuses. All others are OTHER_ERROR."""
@@ -164,7 +164,7 @@ def find_read_broken_by_maintenance(history: History) -> Operation | None:
     excuses = Excuses(history)
     for op, account in _Bookkeeper(history, excuses).book():
         if account == MAINTENANCE and op.f in ("get", "read") and op.error_class not in TRANSIENT:
-            covers = excuses.list_covers(Symptom((Kind.REFUSALS,), Span(op.invoke.time, op.end_ns)))
+            covers = excuses.list_covers(Incident((IncidentKind.REFUSALS,), Span(op.invoke.time, op.end_ns)))
             if {each.episode.family for each in covers} == {MAINTENANCE}:
                 return op
     return None
@@ -229,23 +229,23 @@ def is_conflict(op: Operation) -> bool:
     return op.error_class == "conflict" and op.f not in PLAIN_READS
 
 
-def describe_error(history: History, op: Operation, error_class: ErrorClass, served_ns: int) -> Symptom:
-    """Returns the symptom of a failed operation. `served_ns` is when its client last succeeded.
+def describe_error(history: History, op: Operation, error_class: ErrorClass, served_ns: int) -> Incident:
+    """Returns the incident of a failed operation. `served_ns` is when its client last succeeded.
 
     The cause may be that old, because an idle connection fails only at its next call.
     """
     client, kinds = (
         identify_client(history.header, op.process),
-        SYMPTOMS.get(error_class, (Kind.OTHER_ERROR,)),
+        INCIDENTS.get(error_class, (IncidentKind.OTHER_ERROR,)),
     )
     if error_class == "client-killed":
         # The client may have several connections, so a success on one says nothing about the others.
         replaced = history.once(_list_replacements).get(_identify_connection(history, op), [])
         served_ns = max((each.invoke.time for each in replaced if each.index < op.index), default=0)
     elif error_class not in DEFECTS and may_need_lock(history, op):
-        kinds = (*kinds, Kind.BLOCKED_ERROR)
+        kinds = (*kinds, IncidentKind.BLOCKED_ERROR)
     span = Span(served_ns, op.end_ns if op.complete else NEVER)
-    return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)
+    return Incident(kinds, span, locate(history, op), client if isinstance(client, int) else None)
 
 
 def _list_replacements(history: History) -> dict[tuple[Process, str | None], list[Operation]]:
@@ -267,7 +267,9 @@ def _identify_connection(history: History, op: Operation) -> tuple[Process, str 
 
 def is_calm(excuses: Excuses, op: Operation) -> bool:
     """Whether no fault can have held up an operation."""
-    return not any(excuses.list_covers(Symptom((Kind.SLOW_FAILURE,), Span(op.invoke.time, op.end_ns))))
+    return not any(
+        excuses.list_covers(Incident((IncidentKind.SLOW_FAILURE,), Span(op.invoke.time, op.end_ns)))
+    )
 
 
 Asker = tuple[Process, str]
@@ -339,7 +341,7 @@ class _Bookkeeper:
             return KNOWN
         if error_class == "unreadable" and has_direct_clients(history):
             return self._excuse(
-                op, Symptom((Kind.UNREADABLE_ANSWER,), Span(op.end_ns, op.end_ns), str(op.node))
+                op, Incident((IncidentKind.UNREADABLE_ANSWER,), Span(op.end_ns, op.end_ns), str(op.node))
             )
         if error_class in OF_CLIENT:
             return OPEN
@@ -357,11 +359,13 @@ class _Bookkeeper:
     def _may_be_refused(self, op: Operation, asker: Asker, since_ns: int) -> bool:
         if self._refusals[asker] <= REFUSALS_MAX or is_answer(op):
             return True
-        return self._excuse(op, Symptom((Kind.REFUSALS,), Span(since_ns, op.end_ns), op.node)) != OPEN
+        return (
+            self._excuse(op, Incident((IncidentKind.REFUSALS,), Span(since_ns, op.end_ns), op.node)) != OPEN
+        )
 
-    def _excuse(self, op: Operation, symptom: Symptom) -> str:
+    def _excuse(self, op: Operation, incident: Incident) -> str:
         """Returns the family of the cause, or OPEN."""
-        cover = self._excuses.excuse(symptom, self._history.weigh(op))
+        cover = self._excuses.excuse(incident, self._history.weigh(op))
         return cover.episode.family if cover else OPEN
 
 

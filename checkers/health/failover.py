@@ -6,8 +6,8 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.health.recovery import ATTEMPTS_MIN, advise_restart
-from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import Anomaly, Step, anomaly
 from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.history.op import SETTLE
@@ -65,7 +65,7 @@ def find_missed_failovers(history: History, excuses: Excuses) -> Iterator[Anomal
             len(refused) >= ATTEMPTS_MIN
             and refused[-1].end_ns > due_ns
             and {*asked, node} >= {*history.header.serving}
-            and not excuses.excuse(Symptom((Kind.NO_FAILOVER,), Span(fault.invoke.time, after.time)))
+            and not excuses.excuse(Incident((IncidentKind.NO_FAILOVER,), Span(fault.invoke.time, after.time)))
         ):
             how = HALF_ALIVE.get(state) or f"was {state}"
             message = (

@@ -61,7 +61,6 @@ from sunder.timeline.steps import (
 )
 
 UNCHANGED = "nothing changed"
-UNOBSERVED = "`heal` ran without an error; no `observe` shows its effect"
 UNAIMED = "which was unknown"
 UNSEEN = "its probes showed no effect"
 ONLY_KILLED = "the nodes died, but their files lost nothing, as after a kill"
@@ -157,12 +156,7 @@ class Faults(Checker):
             judged=bool(proofs),
             evidence={"families": families, "inert": inert, **missed},
             proofs=proofs,
-            not_judged=[
-                f"whether {each.obligation} had an effect, because no `observe` shows the end of the fault"
-                for each in proofs
-                if each.text == UNOBSERVED
-            ]
-            + [f"{name}, because it never worked" for name in list_failed(history)],
+            not_judged=[f"{name}, because it never worked" for name in list_failed(history)],
         )
 
 
@@ -546,7 +540,12 @@ def _prove_heals(history: History, family: str) -> Proof:
     if not scope.count:  # it takes the whole history to show that no heal is missing
         scope = Scope.of_run(history, len(history), "events")
     if kinds == [SHOWN["end-custom"]] and not any(map(seen_before, heals_of(history, family))):
-        return mark_met(name, UNOBSERVED, scope)
+        return mark_met(
+            name,
+            "`heal` ran without an error; no `observe` shows its effect",
+            scope,
+            not_judged=f"whether {name} had an effect, because no `observe` shows the end of the fault",
+        )
     return mark_met(name, "; ".join(kinds) or "no fault of this family needed a heal", scope)
 
 

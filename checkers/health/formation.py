@@ -26,8 +26,6 @@ from sunder.timeline.formation import (
     read_first_formation,
 )
 
-ONLY_OPEN = "so it is only known that all nodes accepted connections"
-
 NEVER_FORMED = "never_formed"
 """The evidence with this name lists the nodes that never joined the cluster. No anomaly of such a run proves a bug."""
 
@@ -47,17 +45,12 @@ class Formation(Checker):
     def check(self, history: History) -> Verdict:
         proof = _proof(history)
         outsiders = [] if proof.is_met else _list_outsiders(history)
-        weak = "whether the nodes form one cluster, because the client cannot write a key of sunder's choice"
         return conclude(
             history,
             self,
             proofs=[proof],
             evidence={NEVER_FORMED: outsiders} if outsiders else {},
-            not_judged=[
-                weak if proof.text.endswith(ONLY_OPEN) else "",
-                _standbys(history),
-                _bypassed(history),
-            ],
+            not_judged=[_standbys(history), _bypassed(history)],
         )
 
 
@@ -132,7 +125,12 @@ def _proof(history: History) -> Proof:
     scope = Scope.of(history.select_observations(name), "checks", linked or history.header.serving)
     if linked:
         return mark_met(name, f"{weaker}, but {', '.join(linked)} shared data of the workload", scope)
-    return mark_met(name, f"{weaker}, {ONLY_OPEN}", scope)
+    return mark_met(
+        name,
+        f"{weaker}, so it is only known that all nodes accepted connections",
+        scope,
+        not_judged="whether the nodes form one cluster, because the client cannot write a key of sunder's choice",
+    )
 
 
 def _shows_standbys(history: History, formed: Formed, later: list[Formed]) -> bool:

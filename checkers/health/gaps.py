@@ -5,7 +5,7 @@ It may also explain an alarm or an outage that quotes the gap's error soon after
 data. An anomaly that a gap explains leaves its obligation unmet, so the run is unknown and not valid.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -13,9 +13,11 @@ import msgspec
 
 from sunder.checkers.health import logs
 from sunder.checkers.health.crashes import NEAR_NS
-from sunder.checkers.verdict import Anomaly, Checker
+from sunder.checkers.kinds import Category
+from sunder.checkers.verdict import Anomaly
 from sunder.history.alarms import Exit, Gap, Match, Processes
-from sunder.history.history import NEVER, History, Undecidable
+from sunder.history.history import NEVER, History, Operation, Undecidable
+from sunder.history.op import PROBE
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.observations import select_records
 
@@ -42,24 +44,33 @@ class GapDoubt(NamedTuple):
             return False
         return any(0 <= ended.at_ns - (each.at_ns or 0) <= LAST_WORDS_NS for each in self.alarms)
 
-    def explains(self, checker: type[Checker], anomaly: Anomaly) -> bool:
-        if checker.finds == "outage":
-            if self.ended is None:
-                end_ns = max((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
-                is_quoted = self.gap.node in anomaly.message and self.gap.is_quoted_in(anomaly.message)
-                return is_quoted and self.gap.at_ns <= end_ns <= self.gap.last_ns + NEAR_NS
-            if self.ended.child:
-                return False
-            began_ns = min((op.end_ns for op in self.history.at(anomaly.proof)), default=NEVER)
-            is_later = any(op.end_ns >= self.ended.running_ns for op in self.history.at(anomaly.proof))
-            return is_later and began_ns <= timeline_of(self.history).find_return_ns(
-                self.gap.node, self.ended.at_ns
-            )
-        if checker.finds not in ("crash", "alarm") or anomaly.obligation.partition(":")[2] != self.gap.node:
+    def explains(self, anomaly: Anomaly) -> bool:
+        if anomaly.category is Category.OUTAGE:
+            return self._explains_outage(self.history.at(anomaly.proof))
+        if not anomaly.category.breaks_node or anomaly.node != self.gap.node:
             return False
-        if checker.finds == "crash" and self.ended:
-            return f"exited{logs.when(self.ended.at_ns)}" in anomaly.message
-        return any(each.text in anomaly.message for each in self.alarms)
+        if anomaly.category is Category.CRASH and self.ended:
+            return anomaly.at_ns == self.ended.at_ns
+        return any(each.text in anomaly.quote for each in self.alarms)
+
+    def _explains_outage(self, proof: Sequence[Operation]) -> bool:
+        if self.ended is None:
+            end_ns = max((op.end_ns for op in proof), default=NEVER)
+            return (
+                any(map(self._is_quoted_by, proof)) and self.gap.at_ns <= end_ns <= self.gap.last_ns + NEAR_NS
+            )
+        if self.ended.child:
+            return False
+        began_ns = min((op.end_ns for op in proof), default=NEVER)
+        is_later = any(op.end_ns >= self.ended.running_ns for op in proof)
+        return is_later and began_ns <= timeline_of(self.history).find_return_ns(
+            self.gap.node, self.ended.at_ns
+        )
+
+    def _is_quoted_by(self, op: Operation) -> bool:
+        """Whether a request or an observation has got the gap's error from the gap's node."""
+        said = str(op.value) if op.process == PROBE else op.error
+        return (op.node == self.gap.node or self.gap.node in said) and self.gap.is_quoted_in(said)
 
 
 def list_doubts(history: History) -> Iterator[GapDoubt]:

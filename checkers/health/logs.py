@@ -11,7 +11,9 @@ import msgspec
 
 from sunder.checkers.health.ends import AT_ONCE_SECONDS
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.health.incidents import Incident, IncidentKind
+from sunder.checkers.health.origins import FATAL_SIGNALS, identify_bug
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -65,10 +67,6 @@ LABELS = {
     "traceback": "Unhandled exception",
     "disk": "Disk error without an injected fault",
 }
-_VARYING = re.compile(r"\"[^\"]*\"|\b\w*\d[\w.:]*")
-"""Matches the parts of a message that differ from run to run: quoted values, numbers, ids and addresses."""
-
-ORIGIN_MAX = 120
 
 STACKS_MAX, FRAMES_MAX = 3, 4
 """How many unknown stack traces are shown, and how many lines of each. The history has more."""
@@ -143,8 +141,7 @@ class Logs(Checker):
     guarantee = bool
     also_reads = ("crashes",)
     kinds = {"log": "{} raises no alarm in its log", "assertion": "the assertion `{}` is evaluated"}
-    finds = "alarm"
-    rank = get_args(Alarm)
+    rank = tuple(Kind(name, LABELS[name], Category.ALARM) for name in get_args(Alarm))
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
@@ -158,7 +155,7 @@ class Logs(Checker):
         remarks: list[str] = []
         for node in dict.fromkeys([*history.header.watched, *scan.matches]):
             said = scan.matches.get(node, [])
-            alarms = [each for each in said if each.kind in self.rank]
+            alarms = [each for each in said if each.is_alarm]
             alike, excepted = _sorted_out(history, excuses, node, alarms, said)
             counts.matches += len(alarms)
             counts.excused += len(alarms) - sum(map(len, alike))
@@ -187,8 +184,8 @@ class Logs(Checker):
 def _sorted_out(
     history: History, excuses: Excuses, node: str, alarms: list[Match], said: list[Match]
 ) -> tuple[list[list[Match]], list[str]]:
-    """Returns the alarms that count, in groups of the same origin. Also describes those that are expected."""
-    alike: dict[str, list[Match]] = {}
+    """Returns the alarms that count, in groups of the same origin and error. Also describes those that are expected."""
+    alike: dict[tuple[str, str], list[Match]] = {}
     excepted = [f"a known line of {node}: {each.text[:100]}" for each in said if each.kind == "known"]
     for alarm in alarms:
         if cover := excuses.excuse(_describe_alarm(history, node, alarm, said)):
@@ -198,7 +195,7 @@ def _sorted_out(
         elif _gave_up_early(history, node, alarm):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
         else:
-            alike.setdefault(_origin(name_notice(history, node, alarm)), []).append(alarm)
+            alike.setdefault(identify_bug(name_notice(history, node, alarm)), []).append(alarm)
     return [*alike.values()], [*dict.fromkeys(excepted)]
 
 
@@ -207,7 +204,7 @@ def span_of(line: Match) -> Span:
     return Span(*line.between_ns) if line.between_ns else Span(0, NEVER)
 
 
-def _describe_alarm(history: History, node: str, alarm: Match, said: list[Match]) -> Symptom:
+def _describe_alarm(history: History, node: str, alarm: Match, said: list[Match]) -> Incident:
     span = span_of(alarm)
     # Only the first lines count. The rest of a report may quote anything, such as earlier lines of the log.
     texts = [alarm.text, *alarm.trace[:2]]
@@ -219,9 +216,11 @@ def _describe_alarm(history: History, node: str, alarm: Match, said: list[Match]
     ):  # a shell only says that a program has aborted, after the program said why
         lines += [(each.text, span_of(each).end_ns) for each in said if span_of(each).begin_ns <= span.end_ns]
     kinds = [
-        each for each in classify_alarm(alarm) if each is not Kind.PANIC or _gives_up(history, node, alarm)
+        each
+        for each in classify_alarm(alarm)
+        if each is not IncidentKind.PANIC or _gives_up(history, node, alarm)
     ]
-    return Symptom((*kinds, Kind.ALARM), span, node, lines=lines)
+    return Incident((*kinds, IncidentKind.ALARM), span, node, lines=lines)
 
 
 def _gives_up(history: History, node: str, alarm: Match) -> bool:
@@ -236,19 +235,19 @@ def _gives_up(history: History, node: str, alarm: Match) -> bool:
     return any(each.subject == node and each.possible.overlaps(soon) for each in exits)
 
 
-def classify_alarm(alarm: Match) -> Iterator[Kind]:
-    """Yields the kinds of symptom that an alarm counts as.
+def classify_alarm(alarm: Match) -> Iterator[IncidentKind]:
+    """Yields the kinds of incident that an alarm counts as.
 
     A sanitizer's report never counts as a panic, which a fault could excuse.
     """
     if alarm.kind == "disk":
-        yield Kind.NO_SPACE_ALARM if _FULL.search(alarm.text) else Kind.DISK_ALARM
+        yield IncidentKind.NO_SPACE_ALARM if _FULL.search(alarm.text) else IncidentKind.DISK_ALARM
         if _DAMAGE.search(alarm.text) and not _FULL.search(alarm.text):
-            yield Kind.DAMAGE_ALARM
+            yield IncidentKind.DAMAGE_ALARM
     if alarm.kind not in ("sanitizer", "race"):
-        yield Kind.PANIC
+        yield IncidentKind.PANIC
         if any(map(FILE_ERROR_TEXT.search, (alarm.text, *alarm.trace))):
-            yield Kind.QUOTED_FILE_ERROR
+            yield IncidentKind.QUOTED_FILE_ERROR
 
 
 def _gave_up_early(history: History, node: str, alarm: Match) -> bool:
@@ -278,7 +277,9 @@ def _find_stray_shutdown(history: History, excuses: Excuses, said: list[Match]) 
     for each in deaths if history.header.keeps_books and "final" in history.phases else ():
         first_ns, last_ns = span_of(each)
         is_in_run = last_ns > 0 and first_ns < history.event(history.phases["final"]).time
-        if is_in_run and not excuses.excuse(Symptom((Kind.INTERRUPTED_THREAD,), Span(first_ns, last_ns))):
+        if is_in_run and not excuses.excuse(
+            Incident((IncidentKind.INTERRUPTED_THREAD,), Span(first_ns, last_ns))
+        ):
             return each
     return None
 
@@ -377,7 +378,8 @@ def with_stack(alarm: Match, ended: Exit) -> Match:
     if not ended.stack:
         return alarm
     top, trace = ended.stack[0], tuple(f"at {each}" for each in ended.stack)
-    return msgspec.structs.replace(alarm, where=str(top), origin=top.function, trace=trace)
+    signal = FATAL_SIGNALS.get(ended.how, "")
+    return msgspec.structs.replace(alarm, where=str(top), origin=top.function, trace=trace, signal=signal)
 
 
 def name_notice(history: History, node: str, alarm: Match) -> Match:
@@ -395,15 +397,5 @@ def name_notice(history: History, node: str, alarm: Match) -> Match:
 
 def with_trace(found: Anomaly, alarm: Match) -> Anomaly:
     """Adds the stack trace of an alarm to an anomaly, and the name of the bug."""
-    is_named = alarm.kind != "last" or alarm.origin
-    return msgspec.structs.replace(found, trace=alarm.trace, origin=_origin(alarm) if is_named else "")
-
-
-def _origin(alarm: Match) -> str:
-    """Names the bug that raised an alarm. The name is the same on every node and in every run.
-
-    >>> _origin(Match(1, "crash", 'panic: no member 8e9e05c5 at 10.0.0.2:80 for "k/a"'))
-    'crash/panic: no member # at # for #'
-    """
-    name = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
-    return f"{'crash' if alarm.kind in ('last', 'uncaught') else alarm.kind}/{name.replace('/', ' ')[:ORIGIN_MAX]}"
+    origin, error = identify_bug(alarm) if alarm.kind != "last" or alarm.origin else ("", "")
+    return msgspec.structs.replace(found, trace=alarm.trace, quote=alarm.text, origin=origin, error=error)

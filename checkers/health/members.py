@@ -8,8 +8,8 @@ all other members work.
 from collections.abc import Iterator
 
 from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.health.recovery import advise_restart, excuse_lasting_failure
-from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Proof, anomaly, mark_met, mark_unmet
 from sunder.history.history import History
@@ -39,7 +39,7 @@ def judge_members(history: History, excuses: Excuses) -> Anomaly | Proof | None:
     text = f"while {', '.join(first.paused)} was paused, no write succeeded for {first.seconds:.0f} s ({first.error})"
     # The history does not show when a member last worked, or whether it refuses or hangs. So ask about the whole run.
     causes = [excuse_lasting_failure(excuses, "timeout", Span(0, op.end_ns), node) for node in unproved]
-    absence = excuses.excuse(Symptom((Kind.SECOND_ABSENCE,), Span(op.end_ns, op.end_ns)))
+    absence = excuses.excuse(Incident((IncidentKind.SECOND_ABSENCE,), Span(op.end_ns, op.end_ns)))
     if cover := absence or (causes[0] if all(causes) else None):
         return mark_unmet(
             OBLIGATION, f"{text}, which the {cover.episode} may explain{advise_restart(history)}"

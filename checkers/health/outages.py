@@ -22,8 +22,9 @@ from sunder.checkers.guarantees import OutageGuarantee
 from sunder.checkers.health.errors import is_answer
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.faults import faults_without_effect
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.health.last_answers import list_last_answers
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     ANOMALIES_MAX,
@@ -129,8 +130,9 @@ class Outages(Checker):
     claim = "clients never wait for service longer than the limit"
     subject = "run"
     guarantee = Literal[False] | OutageGuarantee
-    finds = "outage"
     needs_recovery = True
+    rank = (Kind("outage", category=Category.OUTAGE), Kind("outage-without-fault", category=Category.OUTAGE))
+    sorts_anomalies = True
 
     @classmethod
     def notices(cls, history: History) -> bool:
@@ -258,20 +260,24 @@ def _is_excused(history: History, excuses: Excuses, outage: Outage, allowed: flo
     """Whether an outage stays within the limit after subtracting the time in which faults on clients held these clients up."""
     if outage.ns <= allowed * 1e9:
         return False
-    symptoms = [(op, _describe_wait(history, outage, op)) for op in outage.waiting]
-    distinct = dict.fromkeys(symptom for _, symptom in symptoms)
+    incidents = [(op, _describe_wait(history, outage, op)) for op in outage.waiting]
+    distinct = dict.fromkeys(incident for _, incident in incidents)
     excused = [each for each in distinct if excuses.find_unexplained_ns(each) <= allowed * 1e9]
-    left = [op for op, symptom in symptoms if symptom not in excused]
+    left = [op for op, incident in incidents if incident not in excused]
     if not excused or _is_general(history, left, {op.node for op in outage.waiting}):
         return False
     return bool(excuses.excuse(excused[0]))
 
 
-def _describe_wait(history: History, outage: Outage, op: Operation) -> Symptom:
+def _describe_wait(history: History, outage: Outage, op: Operation) -> Incident:
     client = identify_client(history.header, op.process)
-    kinds = (Kind.OUTAGE, Kind.BLOCKED_OUTAGE) if may_need_lock(history, op) else (Kind.OUTAGE,)
+    kinds = (
+        (IncidentKind.OUTAGE, IncidentKind.BLOCKED_OUTAGE)
+        if may_need_lock(history, op)
+        else (IncidentKind.OUTAGE,)
+    )
     span = Span(outage.begin_ns, outage.end_ns)
-    return Symptom(kinds, span, locate(history, op), client if isinstance(client, int) else None)
+    return Incident(kinds, span, locate(history, op), client if isinstance(client, int) else None)
 
 
 def _count_clients(history: History) -> int:

@@ -6,6 +6,7 @@ node how many were intact, and which were not.
 
 import msgspec
 
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, ids, mark_met, mark_unmet
 from sunder.history import plural
@@ -35,7 +36,10 @@ class Preload(Checker):
     claim = "the data that was there before the test survives it"
     subject = "run"
     guarantee = bool
-    rank = ("lost", "changed")
+    rank = (
+        Kind("lost", "Preloaded data is lost", Category.LOSS),
+        Kind("changed", "Preloaded data is changed"),
+    )
 
     def check(self, history: History) -> Verdict:
         reads = read_observations(history, self.name, ReadBack)

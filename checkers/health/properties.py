@@ -10,8 +10,9 @@ import msgspec
 
 from sunder.checkers.guarantees import PropertiesGuarantee, guarantee_of
 from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.health.restore import Restored, restores
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -54,7 +55,11 @@ class Properties(Checker):
     guarantee = PropertiesGuarantee
     kinds = {"property": "the property {} holds whenever it is evaluated"}
     watches = "property"
-    rank = ("violated", "contradiction", "went-back")
+    rank = (
+        Kind("violated", "Broken guarantee"),
+        Kind("contradiction", "Broken guarantee"),
+        Kind("went-back", "Broken guarantee"),
+    )
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
@@ -129,7 +134,7 @@ def _proof(
     for node, each in own:
         for time_ns, error in each.unreadable:
             if not excuses.excuse(
-                Symptom((Kind.UNREADABLE_PROPERTY,), Span(time_ns - IN_FLIGHT_NS, time_ns), node)
+                Incident((IncidentKind.UNREADABLE_PROPERTY,), Span(time_ns - IN_FLIGHT_NS, time_ns), node)
             ):
                 return mark_unmet(
                     obligation,
@@ -255,8 +260,8 @@ def _steps_back(
             continue
         before = highest.setdefault(op.node, op)
         is_restored = any(begin < op.index and end > before.index for begin, end in undone)
-        symptom = Symptom((Kind.STEP_BACK,), Span(before.end_ns, op.end_ns), op.node)
-        if op.value < before.value and not (is_restored or excuses.excuse(symptom)):
+        incident = Incident((IncidentKind.STEP_BACK,), Span(before.end_ns, op.end_ns), op.node)
+        if op.value < before.value and not (is_restored or excuses.excuse(incident)):
             said = f"Broken guarantee on {op.node}: {message}, but it went back from {before.value} to {op.value}"
             steps = [(before, f"was {before.value}"), (op, f"was only {op.value}")]
             yield anomaly("went-back", name, said, steps, obligation=f"property:{name}")

@@ -14,8 +14,8 @@ import msgspec
 from sunder.checkers.health.errors import is_fault_of_client, is_known
 from sunder.checkers.health.excuses import Cover, Excuses
 from sunder.checkers.health.formation import Formation
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.health.last_answers import is_served, list_last_answers
-from sunder.checkers.health.symptoms import Kind, Symptom
 from sunder.checkers.verdict import OPERATIONS_MAX, Anomaly, Proof, Step, anomaly, mark_unmet
 from sunder.history.durations import duration_seconds
 from sunder.history.errors import UNANSWERED, ErrorClass, classify_text, generalize
@@ -87,7 +87,7 @@ def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Pro
         text = f"{silence.node} has neither answered nor exited for {silence.seconds:.0f} s{after} ({silence.error})"
         last_ns = probe.end_ns - 1  # the next fault may begin at once
         cover = excuse_lasting_failure(excuses, "timeout", Span(0, last_ns)) or excuses.excuse(
-            Symptom((Kind.SILENT_NODE,), Span(last_ns, last_ns))
+            Incident((IncidentKind.SILENT_NODE,), Span(last_ns, last_ns))
         )
         if cover:
             yield mark_unmet(
@@ -124,9 +124,9 @@ def excuse_lasting_failure(
 
     Some harms excuse them if they occurred anywhere in the span. Others must still apply at the last attempt.
     """
-    last = Kind.LAST_TIMEOUT if error_class == "timeout" else Kind.LAST_REFUSAL
-    return excuses.excuse(Symptom((Kind.LASTING_FAILURE,), span, node)) or excuses.excuse(
-        Symptom((last,), Span(span.end_ns, span.end_ns), node)
+    last = IncidentKind.LAST_TIMEOUT if error_class == "timeout" else IncidentKind.LAST_REFUSAL
+    return excuses.excuse(Incident((IncidentKind.LASTING_FAILURE,), span, node)) or excuses.excuse(
+        Incident((last,), Span(span.end_ns, span.end_ns), node)
     )
 
 

@@ -18,6 +18,7 @@ import msgspec
 from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
 from sunder.checkers.health.errors import is_calm
 from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -127,7 +128,7 @@ class Resources(Checker):
     only_if_guaranteed = True
     kinds = {"limit": "no node exceeds the limit for {}"}
     watches = "resources"
-    rank = (*RESOURCES,)
+    rank = tuple(Kind(name, "Limit exceeded") for name in RESOURCES)
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

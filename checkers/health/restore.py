@@ -17,6 +17,7 @@ import msgspec
 
 from sunder.checkers.health.faults import find_unhealed_families, heals_of
 from sunder.checkers.health.maintenance import MISTAKES
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -74,7 +75,10 @@ class Restore(Checker):
     claim = "a restore brings back the data of the backup"
     subject = "run"
     guarantee = Any
-    rank = ("lost", "restore-failed")
+    rank = (
+        Kind("lost", "Lost in a restore", Category.LOSS),
+        Kind("restore-failed", "Backup cannot be restored"),
+    )
 
     def check(self, history: History) -> Verdict:
         canaries = read_observations(history, "restored", RestoredCanary)

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.checkers.health.excuses import Excuses
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.verdict import Anomaly, Proof, anomaly, mark_unmet
 from sunder.history import plural
 from sunder.history.history import History, Operation, Undecidable
@@ -66,8 +66,8 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
             list[str](),
         )
         for step, late in ((each.step, late) for each in own if (late := _read_overdue(each))):
-            held = Symptom((Kind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
-            hindered = held._replace(kinds=(Kind.SLOW_STOP, Kind.BLOCKED_STOP))
+            held = Incident((IncidentKind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
+            hindered = held._replace(kinds=(IncidentKind.SLOW_STOP, IncidentKind.BLOCKED_STOP))
             text = (
                 f"{node} still ran {late.limit_ns / 1e9:g} s after it was asked to stop at "
                 f"{late.asked_ns / 1e9:.1f} s{describe_failpoint(step)}, so sunder killed it"

@@ -40,6 +40,8 @@ class Causal(Checker):
     needs_final_reads = False
     spans_keys = True
     first_anomaly = "by-prefix"
+    rank = Transactions.rank
+    sorts_anomalies = True
 
     def check(self, history: History) -> Verdict:
         found, undecided, evidence = judge_as_transactions(history, "causal")

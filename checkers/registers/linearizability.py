@@ -13,10 +13,13 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.checkers import models
 from sunder.checkers.guarantees import RegisterGuarantee, guarantee_of
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.registers import versions
 from sunder.checkers.registers.model import (
     ANY,
     KINDS,
+    LOST_WRITE,
+    STALE_READ,
     Register,
     RegularRegister,
     access,
@@ -46,7 +49,19 @@ class Linearizability(Checker):
     needs_final_reads = False
     key_holds = "object"
     first_anomaly = "by-prefix"
-    rank = ("siblings", "phantom", "failed-but-visible", "stale-read", "impossible-result", "wrong-version")
+    rank = (
+        LOST_WRITE,
+        Kind("siblings", "Several values"),
+        Kind("phantom", "Phantom value"),
+        Kind("failed-but-visible", "Failed put is visible"),
+        STALE_READ,
+        Kind("impossible-result", "Not linearizable"),
+        "wrong-version",
+    )
+
+    @classmethod
+    def categorize(cls, anomaly: Anomaly) -> Category:
+        return Category.LOSS if anomaly.newer_value == "gone" else super().categorize(anomaly)
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, RegisterGuarantee)

@@ -13,6 +13,7 @@ from itertools import accumulate
 from typing import Any
 
 from sunder.checkers.guarantees import LockGuarantee, guarantee_of
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
 from sunder.history.history import NEVER, History, Operation
@@ -32,7 +33,11 @@ class Lock(Checker):
     levels = ("linearizable",)
     only_if_guaranteed = True
     first_anomaly = "by-prefix"
-    rank = ("two-holders", "not-held", "stale-token")
+    rank = (
+        Kind("two-holders", "Two holders of a lock"),
+        Kind("not-held", "Lock released but not held"),
+        Kind("stale-token", "Stale fencing token"),
+    )
 
     def check(self, history: History) -> Verdict:
         lease = guarantee_of(history, self.name, LockGuarantee).lease

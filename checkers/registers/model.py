@@ -14,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.guarantees import RegisterGuarantee
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.search import Call, Configuration, Object
 from sunder.checkers.verdict import Anomaly, Step, anomaly, impossible_value, several_values, value_text
 from sunder.history.history import NEVER, Operation
@@ -34,6 +35,8 @@ UNSEEN: Final = _Placeholder("unseen")
 
 BEGINNING = -1
 """The number of the event at which every register gets its initial value."""
+
+LOST_WRITE, STALE_READ = Kind("lost", "Lost write", Category.LOSS), Kind("stale-read")
 
 KINDS = ("get", "put", "delete", "cas", "append")
 """The names of the operations on registers."""
@@ -295,7 +298,7 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     )
     # If only a read shows the other value, that read may be the wrong one.
     is_gone = is_final and not (still_there or other.what.reads_only)
-    label = "Lost write" if is_gone else "Stale read"
+    label = LOST_WRITE if is_gone else STALE_READ
     first = "final " if is_final else ""
     message = (
         f"{label}: {first}{op.f} of {register.key} (event {op.index}) {verb} {what}, "
@@ -310,7 +313,9 @@ def stale_read(register: Register, read: Call, *, regular: bool) -> Anomaly | No
     if any(c.end > other.start for c in writes):  # only the first read shows that this write came earlier
         steps += [(c.op, _effect(c.op)) for c in calls if c.end == over]
     writers = [(c.op, _effect(c.op)) for c in calls if c.what.writes == _get_value_after(other)]
-    stale = anomaly("stale-read", register.key, message, steps, context=writers[:1] * other.what.reads_only)
+    stale = anomaly(
+        STALE_READ.name, register.key, message, steps, context=writers[:1] * other.what.reads_only
+    )
     return replace(stale, newer_value="gone" if is_gone else "missed")
 
 

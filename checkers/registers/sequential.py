@@ -13,7 +13,7 @@ import msgspec
 
 from sunder.checkers.consistency import judge_order
 from sunder.checkers.guarantees import RegisterGuarantee
-from sunder.checkers.registers.causal import judge_as_transactions
+from sunder.checkers.registers.causal import Causal, judge_as_transactions
 from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.registers.model import KINDS, register
 from sunder.checkers.registers.overwrites import sessions_of
@@ -32,6 +32,8 @@ class Sequential(Checker):
     needs_final_reads = False
     spans_keys = True
     first_anomaly = "by-prefix"
+    rank = Causal.rank
+    sorts_anomalies = True
 
     def check(self, history: History) -> Verdict:
         # A linearizable history is sequentially consistent, and real time makes its order much easier to find.

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
+from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
 from sunder.checkers.registers.version_graph import Graph, version_graphs
@@ -103,7 +104,13 @@ class Sessions(Checker):
     spans_keys = True
     key_holds = "values"
     first_anomaly = "by-prefix"
-    rank = ("read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads", "stale-read")
+    rank = (
+        Kind("read-your-writes", "Client does not see its own write"),
+        Kind("monotonic-reads", "Client reads an older value than before"),
+        Kind("monotonic-writes", "Writes of one client out of order"),
+        Kind("writes-follow-reads", "Write visible without its cause"),
+        "stale-read",
+    )
 
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, SessionGuarantee)
@@ -113,7 +120,7 @@ class Sessions(Checker):
             # The system guarantees no session guarantees, so violations are only counted. Count them as for a system with
             # a single replica, which the default options of `SessionGuarantee` describe.
             guarantee = SessionGuarantee(regular=bool(history.header.has_quorums))
-        counts, found = SessionCounts(), Findings(self.rank)
+        counts, found = SessionCounts(), Findings(self)
         if history.once(is_plain):
             plain = RegisterSessions(history, guarantee.kinds, found)
             plain.run()

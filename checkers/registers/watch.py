@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history import plural
@@ -79,23 +80,22 @@ class Watch(Checker):
     name = "watch"
     claim = "a watch delivers every change, once and in order"
     keeps_anomalies = True
-    finds = "delivery"
     guarantee = bool
     levels = ("linearizable",)
     only_if_guaranteed = True
     first_anomaly = "by-prefix"
     rank = (
-        "phantom",
-        "failed-but-visible",
-        "unrequested",
-        "contradiction",
-        "lost",
-        "late",
-        "overtaken",
-        "torn",
-        "repeated",
-        "reordered",
-        "stale-position",
+        Kind("phantom", "Phantom value"),
+        Kind("failed-but-visible", "Failed put is visible"),
+        Kind("unrequested", "Unrequested change"),
+        Kind("contradiction", "Watches disagree"),
+        Kind("lost", "Watch misses a change"),
+        Kind("late", "Watch begins late"),
+        Kind("overtaken", "Change overtaken by a notification"),
+        Kind("torn", "Torn transaction"),
+        Kind("repeated", "Repeated change"),
+        Kind("reordered", "Changes out of order"),
+        Kind("stale-position", "Old position"),
     )
 
     def check(self, history: History) -> Verdict:

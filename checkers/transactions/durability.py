@@ -11,7 +11,7 @@ from typing import Any, cast
 from sunder.checkers.transactions.dependencies import FIRST, SECOND, Finding, Graph
 from sunder.checkers.transactions.transaction import Transaction, value_or_nothing
 
-LOST = "lost-commit"
+LOST_COMMIT = "lost-commit"
 
 
 def final_reads(found: list[Transaction]) -> dict[Any, tuple[int, Any]]:
@@ -101,7 +101,7 @@ def find_lost_commits(
                     shown = "nothing" if value is None else value_or_nothing(value)
                     wrote, left = "wrote", f"the final read {SECOND} found {shown}"
                 message = f"{FIRST} {wrote} {step.value} to {step.key} and committed, but {left}"
-                yield Finding(LOST, step.key, (t, reader, *by), message)
+                yield Finding(LOST_COMMIT, step.key, (t, reader, *by), message)
 
 
 def _index_writers(found: list[Transaction]) -> dict[tuple[Any, Any], list[int]]:

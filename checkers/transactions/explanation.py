@@ -6,13 +6,15 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
 from sunder.checkers.isolation_levels import LEVELS, NEED_TIMES, forbidden
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.transactions.cycles import Cycle
 from sunder.checkers.transactions.dependencies import FIRST, INITIAL, SECOND, Dependency, Finding
+from sunder.checkers.transactions.durability import LOST_COMMIT
 from sunder.checkers.transactions.transaction import Transaction
 from sunder.checkers.verdict import Anomaly, Edge
 
 NAMES = {
-    "lost-commit": "lost commit",
+    LOST_COMMIT: "lost commit",
     "unwritten": "read of a value that nobody wrote",
     "duplicate-elements": "append that took effect twice",
     "future-read": "read of a later write",
@@ -34,6 +36,12 @@ NAMES = {
 
 _ORDERS = {"process": "within one session", "partition": "in real time", "realtime": "in real time"}
 _RELATIONS = {"process": "session", "partition": "real-time", "realtime": "real-time"}
+
+KINDS = tuple(
+    Kind(name + suffix, title.capitalize(), Category.LOSS if name == LOST_COMMIT else Category.WRONG_ANSWER)
+    for suffix in ("", *(f"-{order}" for order in _ORDERS))
+    for name, title in NAMES.items()
+)
 
 
 def rank(kind: str) -> tuple[int, int]:

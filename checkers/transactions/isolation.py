@@ -33,6 +33,8 @@ class Transactions(Checker):
     judges_windows = True
     spans_keys = True
     first_anomaly = "by-prefix"
+    rank = explanation.KINDS
+    sorts_anomalies = True
 
     def check(self, history: History) -> Verdict:
         return self._judge_history(history, levels.read_guarantee(history))

@@ -16,16 +16,15 @@ from functools import partial
 from msgspec.structs import replace
 
 from sunder.checkers.health.ends import AFTERMATH_SECONDS
+from sunder.checkers.registers.model import LOST_WRITE, STALE_READ
 from sunder.checkers.registers.overwrites import WRITES, get_found_value
 from sunder.checkers.verdict import (
-    LOST,
     OPERATIONS_MAX,
     Anomaly,
     Checker,
     Valid,
     Verdict,
     is_about_own_operations,
-    reason_of,
 )
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
@@ -66,7 +65,7 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker
         heal = history.phases.get("heal", NEVER)
 
         def written_at(anomaly: Anomaly) -> int:
-            return max((i for i in anomaly.proof if i < heal and anomaly.kind in LOST), default=NEVER)
+            return max((i for i in anomaly.proof if i < heal and anomaly.is_loss), default=NEVER)
 
         first = min(select(verdict.anomalies), key=written_at)
         return replace(verdict, anomalies=(first, *(each for each in verdict.anomalies if each is not first)))
@@ -89,32 +88,19 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker
     return replace(verdict, anomalies=tuple(anomalies), more=more)
 
 
-def explain_damage(history: History, verdict: Verdict, judge: Judge, original: Verdict) -> Verdict:
+def explain_damage(history: History, verdict: Verdict, judge: Judge) -> Verdict:
     """Adds the node that gives wrong answers, and the preceding fault, to the first anomaly.
 
     Relabels stale reads that are lost writes.
-
-    `original` is the verdict before `with_first_anomaly`.
     """
     verdict = name_losses(verdict, partial(_as_loss, history))
     anomalies = [*verdict.anomalies]
     node = _differing_node(history, judge, anomalies[0])
     if node is None:  # the anomalies may have different causes, so the worst comes first
-        anomalies.sort(key=lambda each: each.kind not in LOST)
+        anomalies.sort(key=lambda each: not each.is_loss)
     anomalies[0] = _with_context(history, anomalies[0], node)
-    # Some checkers begin their reason with a summary.
-    summary = (
-        original.reason.partition(original.anomalies[0].message)[0]
-        if original.anomalies[0].message in original.reason
-        else ""
-    )
     evidence = verdict.evidence | ({"differing_node": node} if node else {})
-    return replace(
-        verdict,
-        anomalies=tuple(anomalies),
-        reason=summary + reason_of(anomalies, verdict.more),
-        evidence=evidence,
-    )
+    return replace(verdict, evidence=evidence).reword(anomalies)
 
 
 def name_losses(verdict: Verdict, examine: Callable[[Anomaly], Anomaly] = lambda each: each) -> Verdict:
@@ -125,7 +111,7 @@ def name_losses(verdict: Verdict, examine: Callable[[Anomaly], Anomaly] = lambda
     if verdict.checker != "linearizability" or not verdict.anomalies:
         return verdict
     anomalies = tuple(
-        replace(each, kind="lost") if each.newer_value == "gone" else examine(each)
+        replace(each, kind=LOST_WRITE.name) if each.newer_value == "gone" else examine(each)
         for each in verdict.anomalies
     )
     kinds = Counter[str](verdict.evidence.get("kinds") or {})
@@ -156,7 +142,7 @@ def _differing_node(history: History, judge: Judge, first: Anomaly) -> str | Non
     begin = min(first.proof, default=0)
     answering = {op.node for op in history.client if op.node and op.index >= begin and _informs(op)}
     last = [op for op in history.client if op.type == "ok" and op.key == first.key and op.meta.get("final")]
-    is_lost_everywhere = first.kind in LOST and len({op.node for op in last}) > 1 == len(
+    is_lost_everywhere = first.is_loss and len({op.node for op in last}) > 1 == len(
         {repr(op.value) for op in last}
     )
     if len(answering) < 3 or is_lost_everywhere:
@@ -192,7 +178,7 @@ def _with_context(history: History, anomaly: Anomaly, node: str | None) -> Anoma
         anomaly = replace(anomaly, message=f"{anomaly.message}; only {node} gives wrong answers")
     elif anomaly.kind == "rolled-back" and (fault := _wrong_clock(history, proof[:-1])):
         relation = "a clock was wrong during a write"
-    elif anomaly.kind in LOST:
+    elif anomaly.is_loss:
         # A write is most likely lost soon after it was made, on the node that acknowledged it.
         writes = [op for op in proof if not _informs(op)] or proof
         fault = _first_destroying_fault(history, writes[-1], end)
@@ -251,12 +237,11 @@ def _as_loss(history: History, anomaly: Anomaly) -> Anomaly:
     """Relabels a stale read as a lost write if the write is permanently gone."""
     if not _is_lost(history, anomaly):
         return anomaly
+    lost = replace(anomaly, kind=LOST_WRITE.name, category=LOST_WRITE.category)
     if anomaly.suspects:  # its message already names both answers that may be wrong
-        return replace(anomaly, kind="lost")
-    rest = anomaly.message.removeprefix("Stale read")
-    return replace(
-        anomaly, kind="lost", message=f"Lost write{rest}; no node ever returned the newer value again"
-    )
+        return lost
+    message = anomaly.message.replace(str(STALE_READ), str(LOST_WRITE), 1)
+    return replace(lost, message=f"{message}; no node ever returned the newer value again")
 
 
 def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
@@ -266,7 +251,7 @@ def _is_lost(history: History, anomaly: Anomaly) -> bool | None:
     value again. And that node returned the older value afterwards, while no node was cut off or paused. Returns None if
     only the last condition is missing.
     """
-    if anomaly.kind != "stale-read":
+    if anomaly.kind != STALE_READ.name:
         return False
     *earlier, read = history.at(anomaly.proof)
     if anomaly.newer_value != "missed" or read.f not in ("get", "cas"):

@@ -50,10 +50,7 @@ def weigh_readings(source: Source, verdict: Verdict, checker: Checker) -> Verdic
     with suppress(TooLargeToCut):
         for at, each in enumerate(anomalies):
             anomalies[at] = readings.weigh(each) if each.kind in kinds else each
-    reason = verdict.reason
-    for old, new in zip(verdict.anomalies[:1], anomalies, strict=False):
-        reason = reason.replace(old.message, new.message)
-    return replace(verdict, anomalies=tuple(anomalies), reason=reason)
+    return verdict.reword(anomalies)
 
 
 class _Readings:

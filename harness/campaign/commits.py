@@ -25,6 +25,7 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.config.plugins import hash_plugins
 from sunder.harness.config.registry import find_world
+from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.attempt_ids import (
     ORIGINAL,
     AttemptId,
@@ -211,9 +212,11 @@ class Tracer:
         (before := self._open(self.base)).extend([ORIGINAL])  # the failure may be too rare for new seeds
         if before.find("failed") and not self._on(self.latest).measure() and not self.repeater.is_late():
             return "has it"
-        symptom = replace(self.repeater.failure, log_lines=())
+        failure = self.repeater.failure
         red = (each for each in before.attempts.values() if each.outcome in RED)
-        if symptom.symptom in self.base_symptoms or any(symptom.is_among(each.failures) for each in red):
+        if failure.symptom in self.base_symptoms or any(
+            failure.is_among(each.failures, Same.SYMPTOM) for each in red
+        ):
             return "may have it"
         return "lacks it" if before.find("passed") else None
 

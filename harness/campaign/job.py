@@ -156,7 +156,7 @@ class Job(Task, frozen=True, kw_only=True):
         cost = costs.read_costs(result.checks)
         return self._make_outcome(
             verdict,
-            result.message.removeprefix(f"{verdict}: "),
+            result.reason,
             failures=tuple(failures),
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
@@ -178,7 +178,7 @@ class Job(Task, frozen=True, kw_only=True):
         If two runs of one seed differed, it is not retried, because a retry could hide that. In a deterministic world,
         it is retried only if it `is_lost`, because any other error would happen again.
         """
-        failure = Failure(self.settings.system, HARNESS, *name)
+        failure = Failure(self.settings.system, HARNESS, name[0], origin=name[1])
         is_transient = is_lost or not (name == RUNS_DIFFER or find_world(self.settings.world).deterministic)
         outcome = self._make_outcome(Valid.HARNESS_ERROR, message, failures=((failure, message),))
         return replace(outcome, error=error, is_transient=is_transient)
@@ -208,7 +208,7 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         configuration=job.configuration,
         settings=replace(job.settings, seed=saved.seed, world=saved.world),  # the job knows the user's paths
         verdict=Valid.INVALID,
-        message=result.message.removeprefix(f"{result.verdict}: "),
+        message=result.reason,
         failures=tuple(_sort_failures(saved.system, result)),
         run=name_run(str(folder)),
         seconds=source.environment.get("duration_seconds", 0.0),
@@ -248,11 +248,10 @@ def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:
 def _list_blamed(system: str, result: Result) -> dict[str, tuple[str, ...]]:
     """Returns the families of the faults in the first witness of each symptom that has any."""
     found: dict[str, tuple[str, ...]] = {}
-    for verdict in (each for each in result.checks if each.fails):
-        for anomaly in verdict.anomalies:
-            named = {family_of(op) for op in result.history.nemesis if op.index in anomaly.proof}
-            if families := tuple(sorted(named.intersection(result.history.header.families))):
-                found.setdefault(Failure.of(system, verdict.checker, anomaly).symptom, families)
+    for anomaly in result.anomalies:
+        named = {family_of(op) for op in result.history.nemesis if op.index in anomaly.proof}
+        if families := tuple(sorted(named.intersection(result.history.header.families))):
+            found.setdefault(Failure.of(system, anomaly).symptom, families)
     return found
 
 
@@ -299,7 +298,7 @@ def _list_reasons(system: str, result: Result) -> dict[Failure, str]:
     found: dict[Failure, str] = {}
     for each in sort_open(result.obligations):
         for origin in classes if each.name == errors.OBLIGATION and classes else [""]:
-            found.setdefault(Failure(system, UNKNOWN, each.name.partition(":")[0], origin), each.text)
+            found.setdefault(Failure(system, UNKNOWN, each.name.partition(":")[0], origin=origin), each.text)
     return found or {Failure(system, UNKNOWN, "nothing-judged"): result.message}
 
 

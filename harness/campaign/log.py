@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import notes
+from sunder.harness.campaign import notes, renames
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.migrations import migrate_job, migrate_record
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
@@ -63,9 +63,8 @@ class Log:
         self._connection, self.folder = connection, folder
         with _explaining(folder / FILE), without_gc():
             connection.executescript(SCHEMA)
-            self.records: list[AnyRecord] = [
-                _decode(zlib.decompress(row), _RECORD, migrate_record) for (row,) in connection.execute(_READ)
-            ]
+            rows = (zlib.decompress(row) for (row,) in connection.execute(_READ))
+            self.records = renames.follow_records([_decode(row, _RECORD, migrate_record) for row in rows])
         self.campaign = max((each.campaign for each in self.records), default=0)
         """The number of the last campaign, or 0."""
         self._known = set[tuple[object, ...]]()
@@ -84,7 +83,7 @@ class Log:
     def append(self, record: AnyRecord, *, begins_campaign: bool = False, job: Job | None = None) -> None:
         """Appends a record, such as the outcome of a begun `job`. Raises NotWritten, but keeps it in `records` even then."""
         self.campaign += begins_campaign
-        record = replace(record, campaign=self.campaign)
+        record = replace(record, campaign=self.campaign, is_migrated=False)
         is_routine = isinstance(record, Sabotaged)
         if isinstance(record, Outcome):
             record = self._drop_known(record)

@@ -5,6 +5,7 @@ from statistics import median
 from typing import Any
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.judging.migrations import migrate_failure
 
 _MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
 
@@ -13,7 +14,13 @@ def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
     """Returns a record of version 1 in today's form. Its `type` is the name of its class in records.py."""
     _convert_tallies(record)
     _convert_settings(record.get("settings"), *record.get("configurations", {}).values())
-    return record
+    if "failures" in record:
+        record["failures"] = [
+            (migrate_failure(each, message), message) for each, message in record["failures"]
+        ]
+    if "failure" in record:
+        record["failure"] = migrate_failure(record["failure"], record.get("message", ""))
+    return record | {"is_migrated": True}
 
 
 def migrate_job(job: dict[str, Any]) -> dict[str, Any]:

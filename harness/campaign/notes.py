@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from datetime import date, datetime
 from pathlib import Path
+from typing import Any, Literal
 
 import msgspec
 
@@ -41,6 +42,8 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     """How many jobs showed it. The decision does not cover a failure that is clearly more frequent."""
     seen_until: datetime | None = None
     """The start of the last campaign that the author saw."""
+    version: Literal[1, 2] = 2
+    """A note of version 1 may have an id that stands for several failures (renames.py)."""
 
     @property
     def is_decision(self) -> bool:
@@ -81,7 +84,10 @@ def read(file: Path) -> dict[str, Note]:
     if not file.is_file():
         return {}
     try:
-        return msgspec.convert(read_yaml(file), dict[str, Note])
+        stored = msgspec.convert(read_yaml(file), dict[str, dict[str, Any]])
+        return msgspec.convert(
+            {name: {"version": 1} | each for name, each in stored.items()}, dict[str, Note]
+        )
     except msgspec.ValidationError as problem:
         raise UsageError(
             f"{file} is not valid ({problem}): correct it, or remove it and decide again with `sunder bugs`"
@@ -90,9 +96,12 @@ def read(file: Path) -> dict[str, Note]:
 
 def write(file: Path, notes: dict[str, Note]) -> None:
     """Writes all notes that are not empty. Raises UsageError if the file cannot be written."""
+    stored = {
+        name: msgspec.to_builtins(note) | {"version": note.version}
+        for name, note in sorted(notes.items())
+        if str(note)
+    }
     try:
-        run_folder.write_file(
-            file, run_folder.as_json({n: note for n, note in sorted(notes.items()) if str(note)})
-        )
+        run_folder.write_file(file, run_folder.as_json(stored))
     except OSError as problem:
         raise UsageError(f"cannot write {file}: {problem.strerror}: check its permissions") from None

@@ -14,7 +14,7 @@ from sunder.harness.campaign.entries import Entry, list_entries
 from sunder.harness.campaign.records import Closed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, Same
 from sunder.harness.results import run_folder
 
 BLOCK_BYTES = 512
@@ -48,7 +48,7 @@ def list_other_entries(run: Path, failure: Failure) -> dict[str, str]:
         with suppress(UsageError, log.NotWritten), log.open_log(folder) as opened:
             for entry in _list_entries(opened):
                 is_alone = any(
-                    all(f.symptom != failure.symptom for f, _ in r.job.failures) for r in entry.all_runs
+                    not failure.is_among(dict(r.job.failures), Same.SYMPTOM) for r in entry.all_runs
                 )
                 is_other = not _has_run(entry, job, failure) and (is_alone or entry.needs is not None)
                 if is_other and entry.is_failure and not entry.is_closed:
@@ -79,7 +79,9 @@ def _find_campaigns(run: Path) -> Iterator[tuple[Path, str]]:
 
 
 def _has_run(entry: Entry, job: str, failure: Failure) -> bool:
-    return entry.failure.symptom == failure.symptom and any(each.job.run == job for each in entry.all_runs)
+    return entry.failure.matches(failure, Same.SYMPTOM) and any(
+        each.job.run == job for each in entry.all_runs
+    )
 
 
 def _list_entries(opened: log.Log) -> list[Entry]:

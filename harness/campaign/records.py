@@ -26,6 +26,8 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
 
     campaign: int = 0
     """The number of its campaign, from 1. The log sets it."""
+    is_migrated: bool = False
+    """Whether the log has it in the form of an earlier release (migrations.py)."""
 
 
 State = Literal["running", "killed", "interrupted", "failed", "ended"]

@@ -237,11 +237,9 @@ def _read_effect(folder: Path) -> tuple[Effect, set[str]]:
         nodes_max=max(undone.values(), default=0),
         unreached=explain_unreached_data(history),
     )
-    failed = (each for each in (saved.result.checks if saved.result and undone else ()) if each.fails)
     return effect, {
-        Failure.of(saved.settings.system, verdict.checker, anomaly).symptom
-        for verdict in failed
-        for anomaly in verdict.anomalies
+        Failure.of(saved.settings.system, anomaly).symptom
+        for anomaly in (saved.result.anomalies if saved.result and undone else ())
         if _is_proved_before(min(undone), anomaly, history)
     }
 

@@ -99,7 +99,7 @@ class Shrink(Task, frozen=True, kw_only=True):
         folder, nothing = Path(self.folder, name), SmallRun(job=name_run(self.folder), failure=self.failure)
         whole = inputs.read(folder.parent)
         source = inputs.read(folder) if (folder / TEST).is_file() else whole
-        if not source.list_anomalies(self.failure):
+        if not self.failure.select(source.anomalies):
             return nothing
         own, wanted, began = configuration.own_settings(self.settings), [self.failure], time.monotonic()
         others = OtherFailures(folder.parent, {*self.known})

@@ -12,7 +12,6 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.coverage import name_choice
 from sunder.harness.campaign.records import Outcome
@@ -144,7 +143,7 @@ def _avoid_error(errors: Sequence[Outcome], jobs: Sequence[Outcome]) -> list[str
 def _choose_workaround(
     failure: Failure, failed: Sequence[Outcome], jobs: Sequence[Outcome], share: float
 ) -> Iterator[str]:
-    breaks_nodes = failure.is_alarm or find_checker(failure.checker).finds == "crash"
+    breaks_nodes = failure.category.breaks_node
     possible = [trait for trait, each in MILD.items() if breaks_nodes or not each.is_for_crashes]
     yield from (trait for trait in possible if MILD[trait].is_for_crashes)
     if share <= KNOWN_SHARE_MAX:

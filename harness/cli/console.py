@@ -16,7 +16,7 @@ LINES_MAX, COLUMNS, LABEL_COLUMNS = 6, 100, 9
 
 def print_result(result: Result, last: Mapping[str, str], *, verbose: bool) -> None:
     """`last` has paths and commands by their labels. These are never shortened, so the facts get the remaining lines."""
-    screen.prose(screen.headline(result.verdict, result.message))
+    screen.prose(screen.headline(result.verdict, result.reason))
     for text in describe_witness(result, result.history):
         screen.prose(f"    {text}")
     if verbose:

@@ -112,9 +112,9 @@ def verdict(word: str) -> str:
     return paint(word.upper(), COLOURS.get(word, "bold"))
 
 
-def headline(word: str, message: str) -> str:
-    """Returns the verdict, followed by the sentence. The verdict is not repeated if the sentence begins with it."""
-    return f"{verdict(word)}  {message.removeprefix(f'{word}: ')}"
+def headline(word: str, reason: str) -> str:
+    """Returns the verdict, followed by its reason."""
+    return f"{verdict(word)}  {reason}"
 
 
 def duration(seconds: float) -> str:

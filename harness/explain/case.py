@@ -97,7 +97,7 @@ class Case:
         with the message, so it is reversed.
         """
         lines = [text[:QUOTE_MAX] for each in self.anomaly.trace if (text := each.strip())]
-        return lines if self.anomaly.origin else lines[::-1]
+        return lines if self.anomaly.origin and self.anomaly.category.breaks_node else lines[::-1]
 
     def read_line(self, at: int) -> str:
         """Returns the most relevant line of a log event: a line of the anomaly's trace, else a warning, else the first line."""

@@ -50,7 +50,7 @@ def examine(
 
 def _find(case: Case, polls: Sequence[Event], others: Sequence[Anomaly]) -> Finding:
     anomaly = case.anomaly
-    if anomaly.kind in outages.KINDS:
+    if outages.applies(anomaly):
         found = outages.find(case)
     elif anomaly.node and anomaly.at_ns is not None:
         found = _add_earlier_failure(case, crashes.find(case), others)
@@ -62,7 +62,7 @@ def _find(case: Case, polls: Sequence[Event], others: Sequence[Anomaly]) -> Find
 
 def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) -> Finding:
     """Adds the decisive event of a wrong answer that preceded the crash. A node often crashes because it detects such damage."""
-    answered = (each for each in others if not each.node and each.kind not in outages.KINDS)
+    answered = (each for each in others if not each.node and not outages.applies(each))
     cases = (Case(case.run, each, case.events) for each in islice(answered, OTHERS_MAX))
     findings = [_follow_value(each) for each in cases if each.wrong]
     earlier = [

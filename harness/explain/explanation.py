@@ -101,7 +101,7 @@ def explain(
     exact. `others` are the other anomalies that make the run invalid.
     """
     case, finding = decisive.examine(run, anomaly, others, evidence.events, evidence.polls, lines)
-    needs = next((each for each in evidence.needs if each.anomaly == anomaly.message), None)
+    needs = next((each for each in evidence.needs if each.is_about(anomaly)), None)
     faults = needs.select(run.faults) if needs else _list_near_faults(case, finding)
     comparison = evidence.comparison or _compare_with_earlier(case)
     shown = [case.events[at] for at in (finding.event, *finding.events) if at is not None]
@@ -127,7 +127,7 @@ def explain(
         unusual=comparison,
         commands=[
             *evidence.list_steps(
-                Focus(anomaly.message, finding.node, _find_begin_ns(case, finding), finding.at_ns, losses)
+                Focus(anomaly, finding.node, _find_begin_ns(case, finding), finding.at_ns, losses)
             )
         ],
     )

@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from sunder.checkers.verdict import Anomaly
+
 
 class Step(msgspec.Struct, frozen=True):
     purpose: str
@@ -12,9 +14,9 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Focus(NamedTuple):
-    """What an explanation has found out about the anomaly with this message."""
+    """What an explanation has found out about an anomaly."""
 
-    message: str
+    anomaly: Anomaly
     node: str
     begin_ns: int
     """Shortly before the decisive event."""

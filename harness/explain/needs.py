@@ -2,14 +2,16 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import clock, join_items
 from sunder.harness.explain.case import Case
 from sunder.harness.explain.crashes import describe_disk
 from sunder.harness.explain.run.fault_spans import FaultSpan
+from sunder.harness.judging.failure import Failure, Same
 from sunder.history.capture import Time
 from sunder.history.plural import count
 
@@ -37,10 +39,10 @@ class NeededFault(msgspec.Struct, frozen=True):
 
 
 class Needs(msgspec.Struct, frozen=True, kw_only=True):
-    """The results for one anomaly. Faults are named by their history lines."""
+    """The results for one failure on one key. Faults are named by their history lines."""
 
-    anomaly: str
-    """The anomaly's message."""
+    failure: Failure
+    key: Any = None
     attempts: int
     """0 if only shrinking has found these results."""
     settings: dict[str, str] = {}
@@ -57,6 +59,9 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
     """For a rare failure, the random choices that it needs."""
     shows_on_ext4: bool | None = None
     """Whether the failure also occurs with ext4's guarantees. None unless a power loss has lost more data than ext4 can lose."""
+
+    def is_about(self, anomaly: Anomaly) -> bool:
+        return anomaly.key == self.key and bool(self.failure.select([anomaly], Same.KIND))
 
     def select(self, faults: Sequence[FaultSpan]) -> list[FaultSpan]:
         """Returns the faults that may matter. Those with the best evidence come last."""

@@ -8,7 +8,9 @@ from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
 
-from sunder.checkers.health import digests
+from sunder.checkers.health.stops import HUNG_STOP
+from sunder.checkers.kinds import Category
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import clock, cut, join_items
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
@@ -19,21 +21,6 @@ from sunder.history.errors import generalize
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS
 from sunder.history.plural import count
-
-KINDS = frozenset(
-    [
-        "outage",
-        "outage-without-fault",
-        "unavailable-after-heal",
-        "never-recovered",
-        "no-failover",
-        "broken-member",
-        "hung-node",
-        "hung-stop",
-        digests.LOOP,
-    ]
-)
-"""The anomalies in which the cluster or a node does not serve."""
 
 SILENCE_NS, UNANSWERED_MIN = 1_000_000_000, 2
 """A node is silent if it sends nothing for SILENCE_NS, although at least UNANSWERED_MIN messages reach it."""
@@ -56,6 +43,11 @@ class Exchange(NamedTuple):
     reply: int | None
     shape: str
     """What all exchanges of this type have in common."""
+
+
+def applies(anomaly: Anomaly) -> bool:
+    """Whether the cluster or a node has fallen silent. That includes a process that does not exit."""
+    return anomaly.category is Category.OUTAGE or anomaly.kind == HUNG_STOP
 
 
 def find(case: Case) -> Finding:

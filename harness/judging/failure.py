@@ -3,18 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Sequence
+from enum import Enum, auto
 
 import msgspec
+from msgspec.structs import replace
 
+from sunder.checkers.kinds import Category
 from sunder.checkers.registry import CHECKERS, find_checker
-from sunder.checkers.verdict import LOST, Anomaly, Verdict
+from sunder.checkers.verdict import Anomaly, Verdict
 from sunder.history.op import BUILT_IN
 
 ALARMS = "logs"
-"""The checker name in the identity of every alarm.
+"""The checker in the identity of every alarm. So a panic is the same failure, whether `logs` or `crashes` reports it."""
 
-So a panic is the same failure, whether `logs` or `crashes` reports it.
-"""
+
+class Same(Enum):
+    """How much two failures must have in common. Each level includes those before it."""
+
+    SYMPTOM = auto()
+    """They look alike from outside. All lost data of one system does, whichever checker has noticed it."""
+    BUG = auto()
+    """The second also has all log lines that identify the first."""
+    KIND = auto()
+    """They also have the same checker and kind."""
 
 
 class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -23,68 +34,79 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     system: str
     checker: str
     kind: str
+    category: Category = Category.UNDECIDED
     origin: str = ""
-    """The cause, if the run's own output identifies it. For a crash, these are the top frames of its stack trace."""
+    """The cause, if the run identifies it. For an alarm, these are the top frames of its stack trace."""
+    error: str = ""
+    """The type of the error at these frames, such as `KeyError`."""
     log_lines: tuple[str, ...] = msgspec.field(default=(), name="marks")
-    """Templates of log lines that distinguish this failure from others with the same symptom.
+    """Templates of log lines that distinguish this failure from others with the same symptom. Only a campaign finds them.
 
-    Only a campaign finds them.
+    Their stored name is fixed, because the search for a guilty commit sends failures to any commit of sunder.
     """
 
     @classmethod
-    def of(cls, system: str, checker: str, anomaly: Anomaly) -> Failure:
-        if not anomaly.origin:
-            return cls(system, checker, anomaly.kind)
-        kind, _, origin = anomaly.origin.partition("/")
-        return cls(system, ALARMS, kind, origin)
+    def of(cls, system: str, anomaly: Anomaly) -> Failure:
+        """Returns the failure that an anomaly shows. A crash whose output names its cause counts as that alarm."""
+        if not (anomaly.origin and anomaly.category.breaks_node):
+            return cls(system, anomaly.checker, anomaly.kind, anomaly.category, anomaly.origin)
+        kind, _, frames = anomaly.origin.partition("/")
+        return cls(system, ALARMS, kind, Category.ALARM, frames, anomaly.error)
+
+    def matches(self, other: Failure, level: Same) -> bool:
+        """Whether `other` is this failure again. Nothing else in sunder decides that."""
+        if self.symptom != other.symptom:
+            return False
+        has_lines = {*self.log_lines} <= {*other.log_lines}
+        match level:
+            case Same.SYMPTOM:
+                return True
+            case Same.BUG:
+                return has_lines
+            case Same.KIND:
+                return has_lines and self.fingerprint == other.fingerprint
+
+    def is_among(self, shown: Iterable[Failure], level: Same = Same.BUG) -> bool:
+        return any(self.matches(each, level) for each in shown)
+
+    def select(self, anomalies: Iterable[Anomaly], level: Same = Same.SYMPTOM) -> list[Anomaly]:
+        """Returns the anomalies that show this failure. Its log lines do not count, because no anomaly has any."""
+        bare = replace(self, log_lines=())
+        return [each for each in anomalies if bare.matches(Failure.of(self.system, each), level)]
 
     @property
     def fingerprint(self) -> str:
         """The name that users read and write. It leaves out the log lines, and the name of the built-in store.
 
-        >>> Failure("dynamo", "lost_writes", "lost").fingerprint, Failure("redis", "set_full", "lost").fingerprint
-        ('lost_writes/lost', 'set_full/lost/redis')
+        >>> [Failure(each, "set_full", "lost", Category.LOSS).fingerprint for each in ("dynamo", "redis")]
+        ['set_full/lost', 'set_full/lost/redis']
         """
-        return self._join(self.checker, self.kind, self.origin)
+        return self._join(self.checker, self.kind, self.origin, self.error)
 
     @property
     def symptom(self) -> str:
-        """Like `fingerprint`, but all kinds of lost data in one system get the same name, whichever workload noticed the loss.
+        """The name that it shares with all failures that match it. Campaigns file their entries and records under it.
 
-        >>> Failure("redis", "cart", "lost").symptom, Failure("redis", "lost_writes", "vanished").symptom
-        ('lost/redis', 'lost/redis')
+        >>> Failure("redis", "lost_writes", "vanished", Category.LOSS).symptom
+        'lost/redis'
         """
-        return self._join("lost") if self.is_loss else self.fingerprint
-
-    @property
-    def is_loss(self) -> bool:
-        return self.kind in LOST
-
-    @property
-    def is_alarm(self) -> bool:
-        """Whether the database itself has named this failure, with a stack trace or a message."""
-        return self.checker == ALARMS
-
-    @property
-    def severity(self) -> tuple[bool, bool, bool, bool, int]:
-        """A sort key that puts the worst failure first: lost data before all others, as in a report."""
-        traits, place = find_checker(self.checker), [*CHECKERS, self.checker].index(self.checker)
-        finds = traits.finds
-        return (
-            not self.is_loss,
-            finds != "loss",
-            finds not in ("alarm", "crash"),
-            traits.subject == "run",
-            place,
-        )
-
-    def is_among(self, shown: Iterable[Failure]) -> bool:
-        """Whether one of the failures in `shown` has the same symptom as this one, and all of its log lines."""
-        return any(each.symptom == self.symptom and {*self.log_lines} <= {*each.log_lines} for each in shown)
+        return self._join("lost") if self.category is Category.LOSS else self.fingerprint
 
     def is_named(self, names: Container[str]) -> bool:
-        """Whether one of these names is its fingerprint or its symptom."""
-        return self.fingerprint in names or self.symptom in names
+        """Whether the user means this failure by one of these names. A name without an error means all errors at its frames."""
+        return any(
+            each in names for each in (self.fingerprint, self.symptom, replace(self, error="").fingerprint)
+        )
+
+    @property
+    def severity(self) -> tuple[bool, bool, bool, int]:
+        """A sort key that puts the worst failure first: lost data before all others, as in a report."""
+        return (
+            self.category is not Category.LOSS,
+            not self.category.breaks_node,
+            find_checker(self.checker).subject == "run",
+            [*CHECKERS, self.checker].index(self.checker),
+        )
 
     def __str__(self) -> str:
         return " with the log line ".join((self.fingerprint, *(f"`{each}`" for each in self.log_lines)))
@@ -98,11 +120,21 @@ def list_failures(system: str, verdicts: Sequence[Verdict]) -> dict[Failure, str
 
     Leaves out outages if a node has crashed, because they are probably a result of the crash.
     """
-    failed = [each for each in verdicts if each.fails]
-    if any(find_checker(each.checker).finds == "crash" for each in failed):
-        failed = [each for each in failed if find_checker(each.checker).finds != "outage"]
+    anomalies = [
+        each
+        for v in verdicts
+        if v.fails
+        for each in v.anomalies or (Anomaly(checker=v.checker, kind="invalid", message=v.reason),)
+    ]
+    has_crash = any(each.category is Category.CRASH for each in anomalies)
     found: dict[Failure, str] = {}
-    for verdict in failed:
-        for anomaly in verdict.anomalies or (Anomaly(kind="invalid", message=verdict.reason),):
-            found.setdefault(Failure.of(system, verdict.checker, anomaly), anomaly.message)
+    for each in anomalies:
+        if not (has_crash and each.category is Category.OUTAGE):
+            found.setdefault(Failure.of(system, each), each.message)
     return found
+
+
+def find_again(system: str, anomaly: Anomaly, among: Iterable[Anomaly]) -> Anomaly | None:
+    """Returns the first of these anomalies that shows the same kind of failure as `anomaly`, on the same key."""
+    alike = Failure.of(system, anomaly).select(among, Same.KIND)
+    return next((each for each in alike if each.key == anomaly.key), None)

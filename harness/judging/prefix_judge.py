@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.failover import NO_FAILOVER
 from sunder.checkers.health.faults import Faults
+from sunder.checkers.kinds import Category
 from sunder.checkers.obligations import checker_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.running import check_all
@@ -38,7 +39,9 @@ class PrefixJudge:
         counted = dict.fromkeys(map(checker_of, history.header.obligations))
         checkers = [CHECKERS[name] for name in counted if name in CHECKERS]
         if question == "nodes":
-            found = _check(history, (each for each in checkers if each.finds in ("crash", "alarm")))
+            found = _check(
+                history, (each for each in checkers if each.reports(Category.CRASH, Category.ALARM))
+            )
         elif any(op.complete is None and family_of(op) == BACKUP for op in history.nemesis):
             return Findings()  # a history that ends during a restore may look wrong
         else:
@@ -54,7 +57,7 @@ class PrefixJudge:
         if question != "any anomaly":
             checks = [damage.keep_decided(history, each) for each in checks]
         for each in list_failures(history.header.system, [each for each in checks if each is not None]):
-            if each.fingerprint not in self._ignored and each.symptom not in self._ignored:
+            if not each.is_named(self._ignored):
                 return Findings(each.fingerprint)
         return Findings()
 
@@ -77,7 +80,11 @@ class PrefixJudge:
 
 def can_judge_early(checker: type[Checker], kind: str) -> bool:
     """Whether a PrefixJudge reports the anomalies of this checker and kind."""
-    return checker.finds in ("crash", "alarm") or checker.proves_early() or kind in checker.early_kinds
+    return (
+        checker.reports(Category.CRASH, Category.ALARM)
+        or checker.proves_early()
+        or kind in checker.early_kinds
+    )
 
 
 def _check(history: History, checkers: Iterable[type[Checker]]) -> Sequence[Verdict]:

@@ -25,9 +25,6 @@ else:
         Any  # msgspec evaluates the annotations, but most callers need only one of these modules
     )
 
-AnomalyKey = tuple[str, str, Any]
-"""Picks out one anomaly of a run: its checker, its kind and its key."""
-
 
 class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """What a world has recorded in a run. `journal` is the history as bytes, unless the run had windows."""
@@ -125,9 +122,9 @@ class Result(Judgement, frozen=True, kw_only=True, omit_defaults=True):
         return tuple(a for v in self.checks if v.fails for a in v.anomalies)
 
     @property
-    def failures(self) -> frozenset[AnomalyKey]:
+    def failures(self) -> frozenset[tuple[str, str, Any]]:
         """The checker, the kind and the key of each of these anomalies."""
-        return frozenset((v.checker, a.kind, a.key) for v in self.checks if v.fails for a in v.anomalies)
+        return frozenset((each.checker, each.kind, each.key) for each in self.anomalies)
 
     @property
     def never_formed(self) -> bool:

@@ -26,10 +26,11 @@ def summarize(decision: Decision, history: History, facts: Iterable[Fact]) -> st
 
 def describe_witness(decision: Decision, history: History) -> list[str]:
     """Returns the lines that prove the worst anomaly. Does not repeat the message of the verdict."""
-    worst = next((a for v in decision.checks if v.fails for a in v.anomalies if a.witness), None)
+    anomalies = [each for v in decision.checks if v.fails for each in v.anomalies]
+    worst = next((each for each in anomalies if each.witness), None)
     if worst is None:
         return []
-    head = [] if worst.message in decision.message else [worst.message]
+    head = [] if worst is anomalies[0] else [worst.message]
     return [*head, *witness_lines(worst, history, proof=False)]
 
 
@@ -69,9 +70,9 @@ def group_obligations(decision: Decision, status: Status) -> list[str]:
     """Describes the obligations with this status. Leaves out the reason that the verdict gives."""
     alike: dict[str, list[str]] = {}
     for each in decision.obligations:
-        if each.status is status and each.text not in decision.message:
+        if each.status is status:
             alike.setdefault(each.text, []).append(each.name)
-    return [f"{', '.join(own)}: {text}" for text, own in alike.items()]
+    return [f"{', '.join(own)}: {text}" for text, own in alike.items() if decision.subject not in own]
 
 
 def list_scope(decision: Decision, history: History) -> Iterator[Fact]:
@@ -86,8 +87,8 @@ def list_scope(decision: Decision, history: History) -> Iterator[Fact]:
                 "tested",
                 f"{met} of {plural.count(len(decision.obligations), 'obligation')} met{_count_faults(history)}{_name_value_limit(history)}",
             )
-    said = " ".join(each.text for each in decision.obligations)
-    seen = [v for v in checks if v.anomalies and not v.judged and v.anomalies[0].message not in said]
+    named = {each.checker for each in decision.obligations}  # their obligations quote the anomalies
+    seen = [v for v in checks if v.anomalies and not v.judged and v.checker not in named]
     unjudged = [*(v.not_judged for v in checks), *(f"{v.checker} (not guaranteed): {v.reason}" for v in seen)]
     yield "unjudged", "; ".join(filter(None, unjudged))
     for verdict in checks:

@@ -114,10 +114,10 @@ def _doubt_later_events(history: History, error: HarnessError) -> MayExplain:
     error, or if a test machine broke, which sunder notices late.
     """
 
-    def may_explain(checker: str, anomaly: Anomaly) -> bool:
+    def may_explain(anomaly: Anomaly) -> bool:
         if not anomaly.proof or max(anomaly.proof) >= error.since:
             return True
-        if find_checker(checker).needs_recovery and (
+        if find_checker(anomaly.checker).needs_recovery and (
             _OF_MACHINE.match(error.text) or any(op.index >= error.since for op in history.client[-1:])
         ):
             return True

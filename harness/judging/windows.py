@@ -445,7 +445,7 @@ class WindowJudge:
             decision = decide(self._header.obligations, [verdict], self._header.waived)
             if decision.verdict is Valid.INVALID:
                 self._announced.add(verdict.checker)
-                self._on_anomaly(decision.message.removeprefix(f"{Valid.INVALID}: "))
+                self._on_anomaly(decision.reason)
 
     # The whole run
 
@@ -460,7 +460,10 @@ class WindowJudge:
         if found:
             _, worst = min(found, key=lambda pair: pair[1].valid is Valid.UNKNOWN)
             others = f" (and {plural.count(len(found) - 1, 'more window')})" if found[1:] else ""
-            return replace(worst, reason=worst.reason + others, evidence=worst.evidence | evidence)
+            obligation = "" if others else worst.obligation  # other windows may leave other obligations open
+            return replace(
+                worst, reason=worst.reason + others, obligation=obligation, evidence=worst.evidence | evidence
+            )
         example = self._examples.get(checker) or run_checker(checker, History(self._header, ()))
         summary = f"no anomaly in {plural.count(windows, 'window')}, and in {plural.count(self._reads_again, 'later read')} of their keys"
         is_partial = CHECKERS[checker].spans_keys and windows > 1

@@ -17,7 +17,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging import resource_limits
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import Failure, Same, list_failures
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, refusals, replaying, variations
@@ -81,9 +81,9 @@ class Attempt(msgspec.Struct, frozen=True):
         """Returns the message of one of its failures."""
         pairs = zip(self.failures, self.messages, strict=False)
         alike = [
-            (each.fingerprint != failure.fingerprint, said)
+            (not failure.matches(each, Same.KIND), said)
             for each, said in pairs
-            if failure.is_among([each])
+            if failure.matches(each, Same.BUG)
         ]
         return min(alike, key=lambda each: each[0])[1] if alike else self.message
 
@@ -118,7 +118,7 @@ class Original(msgspec.Struct, frozen=True):
 
     def judge(self, attempt_id: AttemptId, result: Result) -> Attempt:
         """Returns what the result of an attempt says about this failure."""
-        message = result.message.removeprefix(f"{result.verdict}: ")
+        message = result.reason
         if result.verdict is Valid.HARNESS_ERROR:
             return Attempt(attempt_id, "error", message)
         judged = {each.checker for each in result.obligations if each.status in (Status.MET, Status.BROKEN)}
@@ -263,7 +263,10 @@ def _prepare(run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]) ->
     settings = replace(replay.settings, planted_bug=planted and planted.planted_bug)
     assert source.result is not None, source.name
     history = source.history or source.result.history
-    failures = [failure, *(each for each in source.list_failures() if each.symptom != failure.symptom)]
+    failures = [
+        failure,
+        *(each for each in source.list_failures() if not failure.matches(each, Same.SYMPTOM)),
+    ]
     result = replace(source.result, history=history, repeated=source.schedule)
     original = Original.of(result, failures, is_shrunk="shrunk_from" in source.environment)
     runner = replaying.Runner(replace(replay, settings=settings), seconds_max=resource_limits.SECONDS)

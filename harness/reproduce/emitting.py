@@ -89,14 +89,10 @@ def write_test(
 
     Returns the file, or None if it could not be written.
     """
-    result, wanted, rate = shrunk.result, shrunk.failure, rate or Rate()
-    assert result is not None, shrunk
+    result, anomaly, rate = shrunk.result, shrunk.anomaly, rate or Rate()
+    assert result and anomaly, shrunk
     content: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(_bare(shrunk.schedule)))
-    shown = [(v.checker, a) for v in result.checks for a in v.anomalies if v.judged]
-    # Prefer an anomaly on the wanted key. On real nodes, the failure may appear on another key.
-    alike = [a for checker, a in shown if (checker, a.kind) == wanted[:2]]
-    alike.sort(key=lambda a: a.key != wanted[2])
-    message = alike[0].message if alike else result.message
+    message = anomaly.message
     planted = f", with the planted bug {source.settings.planted_bug}" if source.settings.planted_bug else ""
     original = Original.of(result, (), is_shrunk=True)
     counts = {"failed": rate.matched, "times": rate.times, "void": rate.void}

@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common import progress
 from sunder.harness.explain.needs import FAILURES_MIN, NeededFault, Needs
-from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.file_system import list_harsh_losses
-from sunder.harness.judging.result import AnomalyKey
 from sunder.harness.reproduce.conditions import name_fault
 from sunder.harness.reproduce.inputs import Input, Replay, with_families_of
 from sunder.harness.reproduce.shrinking import edits, excerpts, passes
@@ -46,12 +46,12 @@ Group = tuple[TimedFault, ...]
 """A fault, and its heals."""
 
 
-def find_needed_faults(replay: Replay, key: AnomalyKey, message: str, budget_seconds: float) -> Needs | None:
+def find_needed_faults(replay: Replay, anomaly: Anomaly, budget_seconds: float) -> Needs | None:
     """Returns what is known when the time is over, or after Ctrl-C. Returns None if the anomaly never showed again."""
     source, whole, budget = replay.source, replay.schedule, Budget(time.monotonic() + budget_seconds)
     with progress.line() as show:
-        question = Question(key[0], source.identify(key), only=key)
-        s = Shrinker.begin(Oracle(replay.world, budget, show), question, replay, key)
+        question = Question(anomaly.checker, Failure.of(source.settings.system, anomaly), key=anomaly.key)
+        s = Shrinker.begin(Oracle(replay.world, budget, show), question, replay, anomaly)
         for each, share in REDUCING.items():
             with budget.within(share):
                 if s.found is not None or each in passes.OPENING:
@@ -68,11 +68,16 @@ def find_needed_faults(replay: Replay, key: AnomalyKey, message: str, budget_sec
     needed = {each.line for each in experiments.needed}
     left = {experiments.lines[each[0].order]: each for each in groups}
     others = [line for line in left if line not in (*needed, *experiments.needless)]
-    earlier = source.folder and run_folder.read_optional(source.folder / run_files.NEEDS, list[Needs])
+    earlier = (
+        run_folder.read_needs(source.folder, source.settings.system, source.anomalies)
+        if source.folder
+        else []
+    )
     return Needs(
-        anomaly=message,
+        failure=question.wanted,
+        key=anomaly.key,
         attempts=budget.attempts,
-        settings=next((each.settings for each in earlier or () if each.anomaly == message), dict[str, str]()),
+        settings=next((each.settings for each in earlier if each.is_about(anomaly)), dict[str, str]()),
         needed=experiments.needed[::-1],
         unclear=[line for line in others if left[line] in hides_failure],
         untested=[line for line in others if left[line] not in hides_failure],
@@ -111,7 +116,7 @@ class Experiments:
         self._try_ext4()
         if has_pins := self.s.oracle.world.pins_choices:
             # The run is the same up to the new choices, so the same kind of failure on any key is evidence enough.
-            self.s = self.s.asking(only=None)
+            self.s = self.s.asking(key=None)
         s, groups = self.s, excerpts.group_faults(self.s.best)
         times = sorted({*(each[0].time for each in groups), *(each.time for each in s.best.ops[-1:])})
         begin_ns = self._find_control(times if has_pins else [0])

@@ -31,12 +31,10 @@ def find_decisive(source: Input, events: Sequence[Event]) -> Moment | None:
 
 
 def _examine(source: Input, events: Sequence[Event]) -> tuple[Case, Finding] | None:
-    history, checks = source.history, source.result.checks if source.result else ()
-    found = [(v.checker, each) for v in checks if v.fails for each in v.anomalies]
-    if not (history and found):
+    history, others = source.history, [*source.anomalies]
+    if not (history and others):
         return None
-    anomaly = found.pop(choose_anomaly(source.settings.system, source.environment, found))[1]
-    others = [each for _, each in found]
+    anomaly = others.pop(choose_anomaly(source.environment, others))
     # Only a run on real nodes has polls, and it cannot be replayed.
     return decisive.examine(RunData(history, [anomaly, *others]), anomaly, others, events, polls=(), lines=())
 

@@ -28,14 +28,14 @@ from sunder.harness.core.spec.planning import families_in
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
 from sunder.harness.judging import run_files, sources
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import Failure, Same, list_failures
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.judging.result import AnomalyKey, Result, build_result
+from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.judging.windows import judge_windows
 from sunder.harness.reproduce import capsule
 from sunder.harness.reproduce.long_runs import read_excerpt
-from sunder.harness.results import run_folder
+from sunder.harness.results import run_folder, shrunk_runs
 from sunder.harness.results.environment import read_label
 from sunder.history import journal as journals
 from sunder.history import limits
@@ -81,14 +81,10 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             environment={"scheduled": True},
         )
 
-    @cached_property
-    def anomalies(self) -> dict[AnomalyKey, Anomaly]:
-        """The original run's first anomaly with each checker, kind and key."""
-        found: dict[AnomalyKey, Anomaly] = {}
-        for verdict in self.result.checks if self.result else ():
-            for each in verdict.anomalies if verdict.fails else ():
-                found.setdefault((verdict.checker, each.kind, each.key), each)
-        return found
+    @property
+    def anomalies(self) -> tuple[Anomaly, ...]:
+        """The anomalies of the original run, if they are known."""
+        return self.result.anomalies if self.result else ()
 
     @property
     def was_scheduled(self) -> bool:
@@ -99,18 +95,10 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         """Returns the failures of the original run. The first is the one that a campaign or shrinking chose, else the worst."""
         found = list_failures(self.settings.system, self.result.checks if self.result else ())
         ordered = sorted(found, key=lambda each: each.severity)
-        chosen = msgspec.convert(self.environment.get(run_folder.FAILURE), Failure | None)
-        if chosen is None or all(each.symptom != chosen.symptom for each in ordered):
+        chosen = shrunk_runs.read_failure(self.environment)
+        if chosen is None or not chosen.is_among(ordered, Same.SYMPTOM):
             return ordered
-        return [chosen, *(each for each in ordered if each.symptom != chosen.symptom)]
-
-    def list_anomalies(self, failure: Failure) -> list[AnomalyKey]:
-        """Returns the anomalies that show a failure."""
-        return [key for key in self.anomalies if self.identify(key).symptom == failure.symptom]
-
-    def identify(self, key: AnomalyKey) -> Failure:
-        """Returns the failure that an anomaly of the original run shows, without its identifying log lines."""
-        return Failure.of(self.settings.system, key[0], self.anomalies[key])
+        return [chosen, *(each for each in ordered if not chosen.matches(each, Same.SYMPTOM))]
 
     def choose_failures(self, name: str | None) -> list[Failure]:
         """Returns the failures to look for: the first with this name (checker or checker/kind), or by default all of them.
@@ -121,15 +109,17 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
             raise UsageError(
                 f"{self.name} does not say which failure to look for: run it with `sunder replay {self.name}`, or give a run folder"
             )
-        if not (known := [each for each in self.list_failures() if self.list_anomalies(each)]):
+        if not (known := [each for each in self.list_failures() if each.select(self.anomalies)]):
             raise UsageError(
                 f"{self.name} shows no failure, so there is nothing to shrink: choose a run that is invalid"
             )
         if name is None:
             return known
-        if named := [key for key in self.anomalies if name in (key[0], "/".join(key[:2]))]:
-            return [self.identify(named[0])]
-        names = dict.fromkeys("/".join(key[:2]) for key in self.anomalies)
+        if named := [
+            each for each in self.anomalies if name in (each.checker, f"{each.checker}/{each.kind}")
+        ]:
+            return [Failure.of(self.settings.system, named[0])]
+        names = dict.fromkeys(f"{each.checker}/{each.kind}" for each in self.anomalies)
         raise UsageError(f"{self.name} shows no {name!r}: choose one of {', '.join(names)}")
 
     def check_moment(self, flag: str, seconds: float) -> None:

@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.harness.judging.migrations import migrate_failure
 from sunder.harness.reproduce.attempt_ids import ORIGINAL, AttemptId, Branch, NewSeed, Variation
 
 _BRANCHES_MAX = 1_000
@@ -16,6 +17,7 @@ def migrate_attempt(attempt: dict[str, Any]) -> dict[str, Any]:
     attempt_id = _unpack_id(msgspec.convert(attempt.get("number"), int))
     failures = msgspec.convert(attempt.get("failures", []), list[dict[str, Any]])
     messages = attempt.get("messages") or [attempt.get("message", "")] * len(failures)
+    failures = [*map(migrate_failure, failures, msgspec.convert(messages, list[str]))]
     return attempt | {"id": msgspec.to_builtins(attempt_id), "failures": failures, "messages": messages}
 
 

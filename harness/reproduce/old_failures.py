@@ -11,10 +11,10 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from sunder.checkers.registry import find_checker
+from sunder.checkers.kinds import Category
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, Same
 from sunder.harness.reproduce.attempt_ids import (
     ORIGINAL,
     AttemptId,
@@ -130,7 +130,7 @@ class Others:
         """Returns every other failure that any run has shown. Those of the new build come first."""
         attempts = (a for each in (self.new, self.old, *self._repeats) for a in each.attempts.values())
         shown = (each for attempt in (*attempts, self.original) for each in attempt.failures)
-        others = {each.fingerprint: each for each in shown if not self.asked.is_among([each])}
+        others = {each.fingerprint: each for each in shown if not self.asked.matches(each, Same.BUG)}
         return [self.describe(replace(each, log_lines=())) for each in others.values()]
 
     def _find_old(self, failure: Failure) -> Iterator[tuple[Series, Attempt]]:
@@ -141,9 +141,8 @@ class Others:
 
     def _is_old(self, failure: Failure, red: Attempt) -> bool:
         """Whether a failure was there before the fix. Searches the old build, the most promising runs first."""
-        if (
-            failure.symptom == self.asked.symptom
-        ):  # a wrong fix may only have removed the log lines that identify it
+        # A wrong fix may only have removed the log lines that identify it.
+        if failure.matches(self.asked, Same.SYMPTOM):
             return False
 
         def is_known() -> bool:
@@ -201,9 +200,8 @@ def _may_hide(other: Failure, asked: Failure) -> bool:
 
     A checker may stop at its first anomaly, a node crashes only once, and an outage does not count after a crash.
     """
-    is_crash = other.is_alarm or find_checker(other.checker).finds == "crash"
-    follows_crash = asked.is_alarm or find_checker(asked.checker).finds in ("crash", "outage")
-    return other.checker == asked.checker or (is_crash and follows_crash)
+    follows_crash = asked.category.breaks_node or asked.category is Category.OUTAGE
+    return other.checker == asked.checker or (other.category.breaks_node and follows_crash)
 
 
 def _find(series: Series, failure: Failure) -> Iterator[tuple[Series, Attempt]]:

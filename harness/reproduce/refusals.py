@@ -6,6 +6,7 @@ build refuses it, so the run seems to test nothing. A control run decides: the s
 
 from msgspec.structs import replace
 
+from sunder.checkers.dynamo.durability import Durability
 from sunder.checkers.health.availability import fault_windows, lacks_more_than_successes
 from sunder.checkers.health.errors import find_losers, is_answer, is_calm, is_conflict
 from sunder.checkers.health.excuses import Excuses
@@ -60,8 +61,7 @@ def _find_unproved(result: Result) -> set[str]:
     if _has_written(result.history):  # a checker may lack a verdict because it cannot rule out a loss
         return unproved.keys() & {"load"}
     of_answers = {name for name, each in unproved.items() if each.subject == "answers"}
-    of_loss = {name for name, each in unproved.items() if (each.subject, each.finds) == ("replicas", "loss")}
-    return unproved.keys() & {"load", *of_answers, *of_loss}
+    return unproved.keys() & {"load", Durability.name, *of_answers}
 
 
 def _list_scheduled(history: History) -> list[Operation]:

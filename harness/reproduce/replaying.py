@@ -20,7 +20,7 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.explain import unusual
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import Failure, find_again, list_failures
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.reproduce.changes import find_first_difference, note_changed_inputs, note_changes
@@ -60,7 +60,7 @@ class Runner(msgspec.Struct, frozen=True):
         if not has_failpoints or _is_identical(result, source) or has_same_anomaly(result, source):
             return result
         again = self.play(schedule, number)
-        return result if result.failures and not again.failures else again
+        return result if result.anomalies and not again.anomalies else again
 
     def play(self, schedule: Schedule, number: int) -> Result:
         """Makes one attempt with this schedule in place of the saved one."""
@@ -151,7 +151,8 @@ def _is_identical(result: Result, source: Input) -> bool:
 
 def has_same_anomaly(result: Result, source: Input) -> bool:
     """Whether an attempt shows the original failure on the same key or node."""
-    return any(result.failures & {*source.list_anomalies(each)} for each in source.list_failures()[:1])
+    originals = (each for failure in source.list_failures()[:1] for each in failure.select(source.anomalies))
+    return any(find_again(source.settings.system, each, result.anomalies) for each in originals)
 
 
 def _reproduces(result: Result, replay: Replay) -> bool:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
@@ -54,7 +55,7 @@ def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
     def debug_at(node: str, at_ns: int) -> str:
         return f"{debug} " + shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
 
-    if node and (world.has_debugger or world.simulated) and _is_default(run, focus.message):
+    if node and (world.has_debugger or world.simulated) and _is_default(run, focus.anomaly):
         steps.append(Step("Stop at the decisive event", debug))
     elif node and world.has_debugger:
         steps.append(Step("Stop just before the decisive event", debug_at(node, focus.decisive_ns)))
@@ -71,14 +72,12 @@ def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
     return steps
 
 
-def _is_default(run: run_folder.SavedRun, message: str) -> bool:
-    """Whether `sunder debug` chooses the anomaly with this message."""
-    checks = run.result.checks if run.result else ()
-    found = [(v.checker, each) for v in checks if v.fails for each in v.anomalies]
-    return (
-        bool(found)
-        and found[choose_anomaly(run.settings.system, run.environment, found)][1].message == message
-    )
+def _is_default(run: run_folder.SavedRun, anomaly: Anomaly) -> bool:
+    """Whether `sunder debug` chooses this anomaly."""
+    found = run.result.anomalies if run.result else ()
+    chosen = found[choose_anomaly(run.environment, found)] if found else None
+    # `sunder explain` may have made the witness smaller.
+    return chosen is not None and chosen.kind == anomaly.kind and {*anomaly.witness} <= {*chosen.witness}
 
 
 def complete_explain(run: run_folder.SavedRun) -> str:

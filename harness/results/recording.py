@@ -32,7 +32,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
-from sunder.harness.explain import explanation, needs, stacks, unusual
+from sunder.harness.explain import explanation, stacks, unusual
 from sunder.harness.explain.case import list_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
@@ -340,7 +340,7 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
     return explanation.Evidence(
         capture.read(run.folder / run_files.CAPTURE),
         run_folder.read_optional(run.folder / run_files.UNUSUAL, unusual.Comparison),
-        run_folder.read_optional(run.folder / run_files.NEEDS, list[needs.Needs]) or [],
+        run_folder.read_needs(run.folder, run.settings.system, run.result.anomalies if run.result else ()),
         run.environment,
         partial(next_steps.look_closer, run),
         polls=capture.read(run.folder / run_files.CHANGES),

@@ -2,19 +2,22 @@
 
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
 import msgspec
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.fault_schedule import join_lines
 from sunder.harness.config.project.place import find_file
 from sunder.harness.config.settings import Settings
-from sunder.harness.judging import run_files
+from sunder.harness.explain.needs import Needs
+from sunder.harness.judging import migrations, run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.results import output
@@ -136,6 +139,8 @@ def read_run(path: Path) -> SavedRun:
     environment: dict[str, Any] = {}
     if (folder / run_files.ENVIRONMENT).is_file():
         environment = _read_environment(folder / run_files.ENVIRONMENT)
+    if chosen := environment.get(FAILURE):
+        environment[FAILURE] = migrations.migrate_chosen(chosen, result.anomalies if result else ())
     return SavedRun(folder, settings, result, environment)
 
 
@@ -158,7 +163,9 @@ def _read_result(path: Path) -> Result:
         result = output.parse_saved(_content(path, dict[str, msgspec.Raw]))
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
         raise UsageError(f"{path} cannot be read: {problem}") from None
-    return msgspec.structs.replace(result, path=str(path.parent))
+    return msgspec.structs.replace(
+        result, path=str(path.parent), checks=migrations.migrate_verdicts(result.checks)
+    )
 
 
 def _content(path: Path, kind: type[T]) -> T:
@@ -175,6 +182,15 @@ def read_optional(path: Path, kind: type[T]) -> T | None:
         return msgspec.json.decode(limits.read_stored_file(path, 1 << 20), type=kind)
     except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
         return None
+
+
+def read_needs(folder: Path, system: str, anomalies: Sequence[Anomaly]) -> list[Needs]:
+    """Reads what experiments have shown about the anomalies of a run. Leaves out what is damaged."""
+    found: list[Needs] = []
+    for each in read_optional(folder / run_files.NEEDS, list[dict[str, Any]]) or ():
+        with suppress(msgspec.ValidationError):
+            found.append(msgspec.convert(migrations.migrate_needs(each, system, anomalies), Needs))
+    return found
 
 
 def refuse_links(folder: Path) -> None:

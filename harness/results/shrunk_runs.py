@@ -9,7 +9,7 @@ import msgspec
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, Same
 from sunder.harness.results import run_folder
 from sunder.harness.results.run_folder import SavedRun
 
@@ -36,22 +36,19 @@ def find(run: SavedRun, failure: Failure) -> SavedRun | None:
                 candidates.append(run_folder.read_run(each))
     names = {identify(run.settings.seed, run.environment)}
     for each in sorted(candidates, key=lambda each: str(each.environment.get("started"))):
-        if (
-            str(each.environment.get(ORIGINAL)) in names
-            and _find_symptom(each.environment) == failure.symptom
-        ):
+        own = read_failure(each.environment)
+        if str(each.environment.get(ORIGINAL)) in names and own and own.matches(failure, Same.SYMPTOM):
             small = each
             names.add(identify(each.settings.seed, each.environment))
     return small
 
 
-def choose_anomaly(system: str, environment: Mapping[str, Any], found: Sequence[tuple[str, Anomaly]]) -> int:
-    """Returns the place of the first anomaly with the failure that a run stands for, or 0. Each comes with its checker."""
-    symptoms = (Failure.of(system, *each).symptom for each in found)
-    wanted = _find_symptom(environment)
-    return next((at for at, symptom in enumerate(symptoms) if symptom == wanted), 0) if wanted else 0
+def choose_anomaly(environment: Mapping[str, Any], found: Sequence[Anomaly]) -> int:
+    """Returns the place of the first anomaly with the failure that a run stands for, or 0."""
+    shown = failure.select(found) if (failure := read_failure(environment)) else []
+    return found.index(shown[0]) if shown else 0
 
 
-def _find_symptom(environment: Mapping[str, Any]) -> str:
-    failure = msgspec.convert(environment.get(run_folder.FAILURE), Failure | None)
-    return failure.symptom if failure else ""
+def read_failure(environment: Mapping[str, Any]) -> Failure | None:
+    """Returns the failure that a run stands for, if a campaign or shrinking has chosen one."""
+    return msgspec.convert(environment.get(run_folder.FAILURE), Failure | None)

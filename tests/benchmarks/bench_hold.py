@@ -17,6 +17,7 @@ from pathlib import Path
 from sunder.harness.config import plugins
 from sunder.harness.config.build import run_settings
 from sunder.harness.reproduce import inputs, shrinking
+from sunder.harness.reproduce.replaying import has_same_anomaly
 
 LOGGED = {
     "\tbody, _ := json.Marshal(m)\n": 'log.Printf("sending %s to %s: %s", path, node, body)\n',
@@ -43,7 +44,7 @@ def rebuilt() -> Generator[None]:
 def check_survival(source: inputs.Input, options: list[str]) -> str:
     replay = inputs.plan_replay(source, {"options": ",".join(options) or None}, "lockstep")
     result = run_settings(replay.settings, replay.schedule)
-    return "survives" if result.failures & {*source.list_anomalies(source.list_failures()[0])} else "LOST"
+    return "survives" if has_same_anomaly(result, source) else "LOST"
 
 
 def shrink(source: inputs.Input, options: list[str], seconds: float) -> str:

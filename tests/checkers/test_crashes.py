@@ -3,6 +3,7 @@
 from typing import Any
 
 import pytest
+from failures import make_anomaly
 from msgspec.structs import replace
 
 from sunder.checkers.running import run_checker
@@ -312,15 +313,19 @@ def test_a_malformed_observation_proves_nothing() -> None:
 
 def test_one_panic_has_one_fingerprint_on_every_node_and_for_every_checker() -> None:
     def fingerprints(history: History) -> tuple[str, ...]:
-        unavailable = Verdict(checker="availability", valid=Valid.INVALID)
+        unavailable = Verdict(
+            checker="availability",
+            valid=Valid.INVALID,
+            anomalies=(make_anomaly("availability", kind="never-recovered", message=""),),
+        )
         failures = list_failures(history.header.system, [*verdicts(history), unavailable])
         return tuple(each.fingerprint for each in failures)
 
     first = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Own")])
     other_node = run([ended(7, node="n2")], [logged(7, "panic: no member 51c3", origin="ring.Own")])
     other_bug = run([ended(3)], [logged(3, "panic: no member 8e9e", origin="ring.Add")])
-    assert fingerprints(first) == fingerprints(other_node) == ("logs/crash/ring.Own/db",)
-    assert fingerprints(other_bug) == ("logs/crash/ring.Add/db",)
+    assert fingerprints(first) == fingerprints(other_node) == ("logs/crash/ring.Own/no member/db",)
+    assert fingerprints(other_bug) == ("logs/crash/ring.Add/no member/db",)
     assert "n1 exited at 3.000 s (exit status 2): panic: no member 8e9e (ring.Own)" in judge(first).message
 
 

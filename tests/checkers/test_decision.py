@@ -4,13 +4,14 @@ from itertools import combinations, product
 from typing import Any
 
 import pytest
+from failures import make_anomaly
 from msgspec.structs import replace
 
 from sunder.checkers.health.formation import NEVER_FORMED
 from sunder.checkers.obligations import HARNESS, PROGRESS, decide, obligations, sort_open, waiver_of
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, mark_met, mark_unmet
+from sunder.checkers.verdict import Valid, Verdict, mark_met, mark_unmet
 from sunder.history.op import Header
 
 
@@ -22,12 +23,16 @@ def met(checker: str, name: str = "") -> Verdict:
 
 def unmet(checker: str, name: str = "") -> Verdict:
     return Verdict(
-        checker=checker, valid=Valid.UNKNOWN, reason="unseen", proofs=(mark_unmet(name or checker, "unseen"),)
+        checker=checker,
+        valid=Valid.UNKNOWN,
+        reason="unseen",
+        obligation=name or checker,
+        proofs=(mark_unmet(name or checker, "unseen"),),
     )
 
 
 def broken(checker: str, *kinds: str, **more: Any) -> Verdict:
-    found = tuple(Anomaly(kind=each, message=each, **more) for each in kinds or ("wrong",))
+    found = tuple(make_anomaly(checker, kind=each, message=each, **more) for each in kinds or ("wrong",))
     return Verdict(checker=checker, valid=Valid.INVALID, reason=found[0].message, anomalies=found)
 
 
@@ -91,9 +96,7 @@ def test_an_open_obligation_does_not_open_the_others_of_its_checker() -> None:
     ],
 )
 def test_an_error_of_sunder_hides_only_what_it_may_explain(verdict: Verdict, status: str, text: str) -> None:
-    decision = decide(
-        ["cart"], [verdict, crashed(HARNESS)], failure=lambda _, anomaly: anomaly.kind == "late"
-    )
+    decision = decide(["cart"], [verdict, crashed(HARNESS)], failure=lambda anomaly: anomaly.kind == "late")
     assert [(each.status, each.text) for each in decision.obligations] == [(status, text)]
     assert decision.message == (
         f"invalid: cart: {text}" if status == "broken" else "harness-error: harness: it crashed"
@@ -119,11 +122,10 @@ def test_an_open_heal_explains_only_what_needs_a_recovery() -> None:
 
 def test_causes_come_before_their_consequences() -> None:
     worst_first = (
-        broken("crashes"),
-        broken("logs"),
+        broken("crashes", "crash"),
+        broken("logs", "race"),
         broken("queue", "lost"),
-        broken("cart"),
-        broken("digests"),
+        broken("digests", "diverged"),
         broken("watch", "lost"),
     )
     for worse, other in combinations(worst_first, 2):

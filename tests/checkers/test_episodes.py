@@ -1,4 +1,4 @@
-"""The timeline and the table of excuses: their laws, over all faults and symptoms, and the end of each kind of excuse."""
+"""The timeline and the table of excuses: their laws, over all faults and incidents, and the end of each kind of excuse."""
 
 from collections.abc import Iterator
 from itertools import combinations, product
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from timed_histories import NODES, S, call, ns, probe, start, step, tell
 
 from sunder.checkers.health.excuses import TABLE, Excuses
-from sunder.checkers.health.symptoms import Kind, Symptom
+from sunder.checkers.health.incidents import Incident, IncidentKind
 from sunder.checkers.running import check_all, run_checker
 from sunder.harness.judging.health_sample import HealthSample
 from sunder.history.history import NEVER, History
@@ -36,9 +36,9 @@ def inject(
 
 
 def list_rows(history: History, at: float, node: str = "n1", client: int = 0) -> set[str]:
-    """Returns the rows that excuse any symptom at this time."""
-    symptom = Symptom(tuple(Kind), Span(ns(at), ns(at)), node, client)
-    return {each.excuse.name for each in Excuses(history).list_covers(symptom)}
+    """Returns the rows that excuse any incident at this time."""
+    incident = Incident(tuple(IncidentKind), Span(ns(at), ns(at)), node, client)
+    return {each.excuse.name for each in Excuses(history).list_covers(incident)}
 
 
 def list_ends(*steps: list[Op]) -> list[float | None]:
@@ -185,8 +185,8 @@ def test_the_harm_of_a_fault_follows_from_what_it_has_done(fault: list[Op], harm
 # Laws of the table
 
 
-def test_each_symptom_has_a_row_and_each_fault_a_harm() -> None:
-    assert {kind for row in TABLE for kind in row.symptoms} == {*Kind} - {Kind.ALARM}
+def test_each_incident_has_a_row_and_each_fault_a_harm() -> None:
+    assert {kind for row in TABLE for kind in row.incidents} == {*IncidentKind} - {IncidentKind.ALARM}
     assert all(FAULTS[f].harm for f in BUILT_IN)
 
 
@@ -230,8 +230,8 @@ def test_a_declared_exit_applies_to_a_fault_of_the_user_with_the_same_harm(
 ) -> None:
     guarantees = {"crashes": {"expected": [{"fault": "disk-full", "log": "no room"}]}}
     history = tell(step(1, "custom", "n1", family="own", meta={"harm": [harm]}), guarantees=guarantees)
-    symptom = Symptom((Kind.ALARM,), Span(S, S), "n1", lines=[("No room", S)])
-    assert bool(Excuses(history).excuse(symptom)) == is_expected
+    incident = Incident((IncidentKind.ALARM,), Span(S, S), "n1", lines=[("No room", S)])
+    assert bool(Excuses(history).excuse(incident)) == is_expected
 
 
 FILE_ERROR = step(9, "error-at-failpoint", "n1", takes=1, kills=False) + step(12, "restart", "n1")
@@ -281,7 +281,10 @@ def test_the_unexplained_time_is_what_no_fault_covers() -> None:
     for (a, b), (c, d) in product(spans, spans):
         excuses = Excuses(tell(inject("pause", a, b - a), step(c, "kill", "n1") + start(d, "n1")))
         left = {1, 2, 3} - {*range(a, b), *range(c, d)}
-        assert excuses.find_unexplained_ns(Symptom((Kind.SLOW_STOP,), Span(S, 4 * S), "n1")) == len(left) * S
+        assert (
+            excuses.find_unexplained_ns(Incident((IncidentKind.SLOW_STOP,), Span(S, 4 * S), "n1"))
+            == len(left) * S
+        )
 
 
 # Laws of the verdict

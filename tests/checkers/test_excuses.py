@@ -3,13 +3,13 @@
 from typing import Any
 
 import pytest
+from failures import make_anomaly
 from test_error_ledger import NODES, fault, heal, observe, pair
 
 from sunder.checkers.health import partition_leaks
 from sunder.checkers.health.deviations import list_doubts
 from sunder.checkers.health.maintenance import ATTEMPTS_MAX, prove_maintenance
 from sunder.checkers.registry import CHECKERS
-from sunder.checkers.verdict import Anomaly
 from sunder.harness.judging.verdicts import judge
 from sunder.history.alarms import DEVIATION, PEERS_STARTING
 from sunder.history.cluster_state import EXITED, STARTING
@@ -58,7 +58,7 @@ def test_a_deviation_excuses_a_crash_of_its_node_until_it_serves(
 def test_only_a_kill_that_nobody_asked_for_excuses_later_damage() -> None:
     def is_excused(deviation: list[Op], last: int, *families: str) -> bool:
         [doubt] = list_doubts(tell(STOP, STOP, STOP, deviation, STOP, families=families))
-        return doubt.explains(CHECKERS["lost_writes"], Anomaly(kind="lost", message="", witness=(0, last)))
+        return doubt.explains(make_anomaly("lost_writes", kind="lost", message="", witness=(0, last)))
 
     assert is_excused(KILLED, 5)
     assert not is_excused(KILLED, 3)

@@ -1,14 +1,13 @@
 """A gap of lockstep explains a failure that it can have caused, and nothing else."""
 
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from failures import make_anomaly
 from test_error_ledger import observe, pair
 from test_excuses import S, exited, tell
 
 from sunder.checkers.health.gaps import list_doubts
-from sunder.checkers.registry import find_checker
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 
@@ -77,7 +76,7 @@ def test_a_gap_explains_no_lost_write() -> None:
 
 
 @pytest.mark.parametrize(
-    ("message", "at", "is_explained"),
+    ("error", "at", "is_explained"),
     [
         ("n1 says: Function not implemented", 3, True),
         ("n1 says: Function not implemented", 13, True),
@@ -88,18 +87,24 @@ def test_a_gap_explains_no_lost_write() -> None:
     ],
 )
 def test_a_gap_explains_an_outage_only_if_that_soon_quotes_it(
-    message: str, at: int, is_explained: bool
+    error: str, at: int, is_explained: bool
 ) -> None:
-    history = tell(pair(at, 0, "get", key="k"), observe(29, "processes", {"gaps": [GAP]}))
-    outage: Any = SimpleNamespace(message=message, proof=(history.client[-1].index,))
+    history = tell(
+        pair(at, 0, "get", "fail", key="k", error=error, node="n3"), observe(29, "processes", {"gaps": [GAP]})
+    )
+    outage = make_anomaly(
+        "availability", kind="never-recovered", message="", witness=(history.client[-1].index,)
+    )
     [doubt] = list_doubts(history)
-    assert doubt.explains(find_checker("availability"), outage) == is_explained
+    assert doubt.explains(outage) == is_explained
 
 
 def explains_outage(history: History) -> bool:
     """Whether a gap explains an outage that all operations of the clients prove, and that quotes no error."""
-    outage: Any = SimpleNamespace(message="", proof=tuple(op.index for op in history.client))
-    return any(each.explains(find_checker("outages"), outage) for each in list_doubts(history))
+    outage = make_anomaly(
+        "outages", kind="outage", message="", witness=tuple(op.index for op in history.client)
+    )
+    return any(each.explains(outage) for each in list_doubts(history))
 
 
 @pytest.mark.parametrize(

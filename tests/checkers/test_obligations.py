@@ -7,8 +7,10 @@ import msgspec
 import pytest
 from building import guarantees_of
 from commands import command
+from failures import make_anomaly
 
 import sunder
+from sunder.checkers.health.crashes import Crashes
 from sunder.checkers.obligations import Status, decide
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Proof, Valid, Verdict, conclude, mark_met, mark_unmet
@@ -22,7 +24,7 @@ NODES = ["node:n1", "node:n2"]
 
 
 def crash(node: str) -> Anomaly:
-    return Anomaly(kind="crash", message=f"{node} crashed", obligation=f"node:{node}")
+    return make_anomaly("crashes", kind="crash", message=f"{node} crashed", obligation=f"node:{node}")
 
 
 def statuses(result: sunder.Result) -> dict[str, str]:
@@ -46,7 +48,7 @@ def test_a_waiver_hides_nothing_but_its_own_obligation() -> None:
         mark_met("node:n1", "it ran", Scope(1, "processes")),
         mark_met("node:n2", "it ran", Scope(1, "processes")),
     ]
-    many = conclude(EMPTY, "crashes", [*[crash("n1")] * 50, crash("n2")], proofs=proofs)
+    many = conclude(EMPTY, Crashes(), [*[crash("n1")] * 50, crash("n2")], proofs=proofs)
     assert decide(NODES, [many], {"node:n1": "known"}).message == "invalid: crashes: n2 crashed"
     doubtful = conclude(
         EMPTY, "crashes", [], "nobody looked", proofs=[mark_unmet("node:n1", "it hung"), proofs[1]]
@@ -73,14 +75,14 @@ def test_an_error_of_sunder_excuses_an_exit_but_no_stack_trace() -> None:
     panic = msgspec.structs.replace(crash("n1"), trace=("panic: a gap", "main.recover()"))
     for found, verdict in ((crash("n1"), Valid.UNKNOWN), (panic, Valid.INVALID)):
         assert (
-            decide(["node:n1"], [conclude(EMPTY, "crashes", [found])], failure=lambda *_: True).verdict
+            decide(["node:n1"], [conclude(EMPTY, Crashes(), [found])], failure=lambda *_: True).verdict
             is verdict
         )
 
 
 def test_a_crash_leads_the_headline() -> None:
     lost = conclude(EMPTY, "lost_writes", [Anomaly(kind="lost", message="Lost write")])
-    decision = decide(["lost_writes", "node:n1"], [lost, conclude(EMPTY, "crashes", [crash("n1")])])
+    decision = decide(["lost_writes", "node:n1"], [lost, conclude(EMPTY, Crashes(), [crash("n1")])])
     assert decision.message == "invalid: crashes: n1 crashed; also invalid: lost_writes"
 
 
@@ -294,7 +296,7 @@ def test_a_waived_obligation_says_that_it_would_have_been_open() -> None:
 
 def test_a_verdict_keeps_exactly_the_anomalies_that_are_not_waived() -> None:
     nodes = ["n1", "n2", "n3"]
-    crashes = conclude(EMPTY, "crashes", [*map(crash, nodes)])
+    crashes = conclude(EMPTY, Crashes(), [*map(crash, nodes)])
     for waived in nodes:
         [kept] = decide([f"node:{each}" for each in nodes], [crashes], {f"node:{waived}": "known"}).checks
         assert [*kept.anomalies] == [crash(each) for each in nodes if each != waived]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from sunder.checkers.collections.set_full import SetFull
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Findings, conclude
 from sunder.harness.judging.result import Result
 from sunder.harness.results.report.facts import list_details
@@ -16,7 +17,7 @@ def example(kind: str) -> Anomaly:
 
 
 def test_many_anomalies_of_one_kind_hide_no_other_kind() -> None:
-    found = Findings(("duplicate", "phantom", "lost"))
+    found = Findings(SetFull())
     found.include(map(example, [*["duplicate"] * 2_000, "phantom", "lost"]))
     for anomalies in (found, [*map(example, ["duplicate"] * 30), example("phantom"), example("lost")]):
         verdict = conclude(HISTORY, "set_full", anomalies=anomalies)

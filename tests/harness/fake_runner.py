@@ -10,10 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
+from failures import make_anomaly
 
 from sunder.checkers.obligations import Decision, decide
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, mark_met
+from sunder.checkers.verdict import Valid, Verdict, mark_met
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.history.blocks import compress
@@ -93,7 +94,8 @@ def judge(history: History, names: list[str] | None = None, **_: Any) -> Decisio
         reason="" if valid is Valid.VALID else f"1 acknowledged write is {valid}",
         anomalies=(
             (
-                Anomaly(
+                make_anomaly(
+                    "lost_writes",
                     kind="lost",
                     key="x",
                     message="write 1 of x was acknowledged and is not read",

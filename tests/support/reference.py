@@ -81,7 +81,7 @@ def excuses() -> str:
     rows = (
         (
             f"`{row.name}`",
-            "; ".join(row.symptoms),
+            "; ".join(row.incidents),
             general.get(row.needs) or ", ".join(row.needs.words),
             row.reach,
             row.lasts.text,
@@ -89,7 +89,7 @@ def excuses() -> str:
         )
         for row in TABLE
     )
-    return table(("excuse", "symptom", "harm", "reach", "ends", "why"), rows)
+    return table(("excuse", "incident", "harm", "reach", "ends", "why"), rows)
 
 
 def harms() -> str:

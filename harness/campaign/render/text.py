@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
 from sunder.checkers.figures.counts import Figures
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
@@ -18,6 +19,7 @@ from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import cut, format_seconds, join_items
 from sunder.harness.core.logs.log_lines import flatten
+from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import figures, run_folder
 from sunder.harness.results.environment import commit_of
@@ -177,12 +179,12 @@ def title(entry: Entry) -> str:
 
     The name of an alarm says where it was raised.
     """
-    failure, words = entry.failure, message(entry).partition(": ")[0]
-    is_about_one_run = len(words) > TITLE_MAX or re.search(r"\b[a-z]?\d", words)
-    if is_about_one_run or not entry.is_failure:
+    failure = entry.failure
+    words = str(find_checker(failure.checker).find_kind(failure.kind))
+    if not entry.is_failure:
         words = re.sub("[-_]", " ", f"{failure.checker}: {failure.kind}")
     if failure.origin:
-        words += f": {failure.origin.partition(', ')[0]}"
+        words += f": {failure.origin.partition(', ')[0]}{f' ({failure.error})' if failure.error else ''}"
     elif entry.needs and entry.needs.faults:
         words += f" after {' and '.join(entry.needs.faults)}"
     elif entry.clue:
@@ -303,8 +305,9 @@ def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     before = f" --before {revision}" if revision and revision == commit_of(revision) else ""
     # `sunder fixed` checks the worst failure of the run that is not ignored, so ignore those that are worse than this
     # one.
-    symptoms = [] if entry.example.small else [each.symptom for each, _ in entry.example.job.failures]
-    worse = dict.fromkeys(takewhile(entry.failure.symptom.__ne__, symptoms))
+    failures = () if entry.example.small else dict(entry.example.job.failures)
+    before_it = takewhile(lambda each: not each.matches(entry.failure, Same.SYMPTOM), failures)
+    worse = dict.fromkeys(each.symptom for each in before_it)
     ignore = "".join(f" {shlex.quote(f'--ignore={each}')}" for each in worse)
     return replay.replace(
         "sunder replay", "sunder fixed", 1

@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from sunder.harness.campaign import config, log, notes, projects
+from sunder.harness.campaign import config, log, notes, projects, renames
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.cli.options import FILE, option, with_plugins
@@ -88,6 +88,11 @@ def bugs(
         "muted": mutes or None,
         "closed": now if closes else None,
     }
+    for old, note in [
+        *decided.items()
+    ]:  # a change must reach the note of an earlier release that stands for a name
+        if (heirs := renames.follow_notes({old: note}, records)).keys() & {*names}:
+            decided = heirs | {name: each for name, each in decided.items() if name != old}
     for name in names:
         if entries and name not in entries and name not in decided:
             raise refuse_unknown("bug", name, [*entries, *decided])

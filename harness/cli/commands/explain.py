@@ -38,7 +38,7 @@ from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.explain.stacks import Moment, Stacks
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.archives import UNPACKED
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, find_again
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Result
@@ -116,9 +116,7 @@ def explain(
     chosen = number - 1 if number else _choose(saved, found)
     subject, small = _Subject.of(saved, found, chosen, result), None
     if saved and not (number or checkers or _is_capsule(saved)):
-        small = shrunk_runs.find(
-            saved, Failure.of(saved.settings.system, subject.verdict.checker, subject.anomaly)
-        )
+        small = shrunk_runs.find(saved, Failure.of(saved.settings.system, subject.anomaly))
     if small and (checked := check(small.folder))[1]:
         subject = _Subject.of(_adopt(small, own), checked[1], _choose(small, checked[1]), checked[0])
     page = _investigate(subject, own, allowed, seconds, is_asked=bool(budget and seconds))
@@ -177,7 +175,7 @@ def _investigate(
         is_missing = page.moment and not page.stacks
         evidence = dataclasses.replace(evidence, no_stack=UNASKED) if is_missing else evidence
     else:
-        is_tested = any(each.anomaly == subject.anomaly.message and each.attempts for each in evidence.needs)
+        is_tested = any(each.is_about(subject.anomaly) and each.attempts for each in evidence.needs)
         experiments = seconds > 0 and (is_asked or not is_tested)
         moment = page.moment if not page.stacks or page.stacks.may_improve else None
         if (experiments or moment) and saved.settings.planted_bug is not None and apply.current() is None:
@@ -208,8 +206,7 @@ def _adopt(saved: SavedRun, own: dict[str, Any]) -> SavedRun:
 
 
 def _choose(saved: SavedRun | None, found: Sequence[tuple[Verdict, Anomaly]]) -> int:
-    named = [(verdict.checker, anomaly) for verdict, anomaly in found]
-    return shrunk_runs.choose_anomaly(saved.settings.system, saved.environment, named) if saved else 0
+    return shrunk_runs.choose_anomaly(saved.environment, [each for _, each in found]) if saved else 0
 
 
 def _name(verdict: Verdict, anomaly: Anomaly) -> str:
@@ -269,11 +266,11 @@ def _add_needs(
     unsaved: list[OSError],
 ) -> Evidence:
     try:
-        new = _experiment(saved, subject.verdict, subject.anomaly, own, seconds, allowed)
+        new = _experiment(saved, subject.anomaly, own, seconds, allowed)
     except UsageError as problem:
         screen.note(f"no experiment could run, so all of this is only clues: {problem}")
         return evidence
-    known = [*(each for each in evidence.needs if each.anomaly != new.anomaly), new]
+    known = [*(each for each in evidence.needs if not each.is_about(subject.anomaly)), new]
     with _saving(unsaved):
         run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
     return dataclasses.replace(evidence, needs=known)
@@ -289,7 +286,6 @@ def _confining(saved: SavedRun, allowed: ResourceLimits, seconds: float | None) 
 
 def _experiment(
     saved: SavedRun,
-    verdict: Verdict,
     anomaly: Anomaly,
     own: dict[str, Any],
     seconds: float,
@@ -300,17 +296,17 @@ def _experiment(
     from sunder.harness.reproduce.changes import note_changes
 
     source = inputs.read(saved.folder, allowed)
-    world, key = find_world(source.settings.world), (verdict.checker, anomaly.kind, anomaly.key)
+    world = find_world(source.settings.world)
     if not world.deterministic:
         raise UsageError(f"runs {world.where} do not repeat exactly: use `sunder shrink`")
-    if key not in source.anomalies:
+    if not (original := find_again(source.settings.system, anomaly, source.anomalies)):
         raise UsageError("the run itself was judged without this anomaly")
     replay = inputs.plan_replay(source, own)
     note_changes(source)
     screen.note(f"experimenting {world.where} for at most {seconds:.0f} s; Ctrl-C shows what is known so far")
     try:
         with _confining(saved, allowed, 2 * seconds):
-            found = experiments.find_needed_faults(replay, key, anomaly.message, seconds)
+            found = experiments.find_needed_faults(replay, original, seconds)
     except TimeIsUp:
         raise UsageError("one attempt takes longer than the budget: raise --budget") from None
     if found is None:

@@ -28,7 +28,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.objects import make_test
 from sunder.harness.judging import sources
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, Same
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempt_ids import (
     ORIGINAL,
@@ -177,7 +177,7 @@ def fixed(
     _report(answer, comparison, as_json=as_json)
     if gone and (closed := old_runs.close_entry(source.folder, asked, gone)):
         screen.note(f"{closed[0]} is closed, so the campaigns in its folder no longer list it")
-        if others_gone := [each.fingerprint for each in gone if each.symptom != asked.symptom]:
+        if others_gone := [each.fingerprint for each in gone if not each.matches(asked, Same.SYMPTOM)]:
             screen.note(f"its runs no longer show their other failures either: {', '.join(others_gone)}")
         for other in closed[1]:
             screen.note(

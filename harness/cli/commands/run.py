@@ -327,7 +327,8 @@ def print_result(
         screen.json(output.project(result, output.RUN, addresses=addresses, **more))
         return
     last = {"repeat": recording.command} if verbose else {}
-    if settings.system in DEFAULTS and "linearizability: Stale read" in result.message:
+    worst = [(each.checker, each.kind) for each in result.anomalies[:1]]
+    if settings.system in DEFAULTS and ("linearizability", "stale-read") in worst:
         last["hint"] = "if your database allows stale reads, weaken `guarantees` in sunder.yaml"
     if (collected := folder / run_files.COLLECTED).is_dir():
         last["files"] = str(collected)
@@ -353,7 +354,9 @@ def _choose_next_step(recording: Recording, result: Result) -> dict[str, str]:
         return {"next": next(iter(steps.values())).command}
     if result.verdict is Valid.VALID or recording.environment.get("interrupted"):
         return {}
-    if any(each.is_untested and each.text in result.message for v in result.checks for each in v.proofs):
+    if any(
+        each.is_untested and each.obligation == result.subject for v in result.checks for each in v.proofs
+    ):
         return {"next": "try a longer --time, or another --seed"}
     return {"next": f"remove that cause, and repeat: {recording.command}"}
 

@@ -15,6 +15,7 @@ import msgspec
 from sunder.checkers.guarantees import guarantee_of
 from sunder.checkers.health.errors import OF_CLIENT, describe_error
 from sunder.checkers.health.excuses import Excuses
+from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
     Anomaly,
@@ -87,6 +88,12 @@ class Api(Checker):
         "pairs": "every operation answers, and every pair of them runs at once",
         "difference": "the reference answers the same, but {}",
     }
+    rank = (
+        "no-serial-order",
+        Kind("changed", "Read changed without a write"),
+        Kind("differs", "Differs from the reference"),
+    )
+    sorts_anomalies = True
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

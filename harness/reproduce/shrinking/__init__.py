@@ -23,6 +23,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common import progress, screen
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
@@ -30,8 +31,8 @@ from sunder.harness.config.registry import DATABASES, fitting
 from sunder.harness.config.settings import Settings
 from sunder.harness.explain.needs import Needs
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure import Failure
-from sunder.harness.judging.result import AnomalyKey, Result
+from sunder.harness.judging.failure import Failure, Same, find_again
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.conditions import find_conditions
 from sunder.harness.reproduce.inputs import Input, Replay, plan_replay
 from sunder.harness.reproduce.other_failures import OtherFailures
@@ -74,7 +75,7 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
     """How many runs the search took."""
     result: Result | None = None
     """The result of a run in which the schedule failed. None if there was no such run."""
-    failure: AnomalyKey = ("", "", None)
+    anomaly: Anomaly | None = None
     wanted: Failure | None = None
     """The failure that this anomaly shows."""
     minimal: bool = False
@@ -127,14 +128,14 @@ def shrink(
     can_simulate = not needs_real_nodes(DATABASES[source.settings.system])
     first = world or (Simulator.name if can_simulate else source.settings.world)
     if first == Simulator.name != source.settings.world:
-        anomalies = [key for each in wanted for key in source.list_anomalies(each)]
+        anomalies = [anomaly for each in wanted for anomaly in each.select(source.anomalies)]
         settings, moved = _move_to_simulator(source, own, anomalies)
         if isinstance(moved, Failing):
             screen.note(
-                f"the simulator shows {'/'.join(moved.failure[:2])} too, so sunder shrinks the run there"
+                f"the simulator shows {moved.anomaly.checker}/{moved.anomaly.kind} too, so sunder shrinks the run there"
             )
             there = Input.of_replay(settings, moved.schedule, moved.result)
-            failure = there.identify(moved.failure)
+            failure = Failure.of(settings.system, moved.anomaly)
             return _search(Replay(there, settings), failure, budget, operations_seconds, others)
         if world:
             return settings, Shrunk(schedule=source.schedule, attempts=SIMULATOR_SEEDS, why=moved)
@@ -143,18 +144,19 @@ def shrink(
 
 
 def _move_to_simulator(
-    source: Input, own: Mapping[str, Any], wanted: Sequence[AnomalyKey]
+    source: Input, own: Mapping[str, Any], wanted: Sequence[Anomaly]
 ) -> tuple[Settings, Failing | str]:
     """Returns the simulator's settings, and a run there that fails in one of the `wanted` ways, or what happens instead."""
     # Leave out options that the simulator does not have, such as `upgrade_to`.
     options = fitting(configuration.read(own).get("options", ()), source.settings.system, Simulator.name)
     replay = plan_replay(source, {"runs": own.get("runs"), "options": dict(options)}, Simulator.name)
-    settings, kinds, message = replay.settings, [failure[:2] for failure in wanted], ""
+    settings, message = replay.settings, ""
     for number in range(SIMULATOR_SEEDS):
         result = run_settings(settings, schedule := Simulator.repeat(replay.schedule, number))
-        if alike := [failure for failure in result.failures if failure[:2] in kinds]:
-            failure = min(alike, key=lambda each: (kinds.index(each[:2]), each not in wanted, str(each)))
-            return settings, Failing(settings, schedule, result, failure)
+        for each in wanted:
+            if alike := Failure.of(settings.system, each).select(result.anomalies, Same.KIND):
+                anomaly = find_again(settings.system, each, alike) or alike[0]
+                return settings, Failing(settings, schedule, result, anomaly)
         message = result.message
     return settings, message
 
@@ -191,7 +193,7 @@ def _search(
         schedule=s.best,
         attempts=budget.attempts,
         result=s.found and s.found.result,
-        failure=s.failure,
+        anomaly=s.anomaly,
         wanted=s.question.wanted,
         minimal=s.found is not None and len(instead) == len(s.best.events),
         is_rare=is_rare,
@@ -205,16 +207,18 @@ def _search(
 
 def _begin(oracle: Oracle, replay: Replay, wanted: Failure) -> Shrinker:
     """Starts with the whole run, and with the anomaly that is most like the wanted failure."""
-    source = replay.source
-    anomalies = source.list_anomalies(wanted)
-    key = min(anomalies, key=lambda each: source.identify(each).fingerprint != wanted.fingerprint)
-    s = Shrinker.begin(
-        oracle, Question(key[0], replace(source.identify(key), log_lines=wanted.log_lines)), replay, key
-    )
+    anomalies = replay.source.anomalies
+    anomaly = (wanted.select(anomalies, Same.KIND) or wanted.select(anomalies))[0]
+    s = Shrinker.begin(oracle, Question(anomaly.checker, _narrow(wanted, anomaly)), replay, anomaly)
     # Attempt 0 is the same run without its pins, and a smaller schedule would need other ones.
     if s.best.pins and not s.best.pins.attempt:
         s.best = replace(s.best, pins=None)
     return s
+
+
+def _narrow(wanted: Failure, anomaly: Anomaly) -> Failure:
+    """Returns the wanted failure with the checker and the kind of an anomaly that shows it."""
+    return replace(Failure.of(wanted.system, anomaly), log_lines=wanted.log_lines)
 
 
 def _is_hang(s: Shrinker) -> bool:
@@ -269,7 +273,7 @@ def _find_conditions(s: Shrinker, deadline: float, operations_seconds: float) ->
             passes.remove_nodes(s)
     wanted = s.question.wanted
     if s.found:  # the smaller run may have lost its data in another way
-        wanted = replace(Failure.of(wanted.system, s.failure[0], s.found.anomaly), log_lines=wanted.log_lines)
+        wanted = _narrow(wanted, s.found.anomaly)
     if s.knows_conditions:
         deadline = min(deadline, time.monotonic() + operations_seconds)
     return s.asking(is_thorough=False, wanted=wanted), deadline
@@ -316,7 +320,7 @@ def _test_abridging(s: Shrinker) -> Shrinker:
 
     That is possible only if abridged runs record too little for a witness.
     """
-    if not s.question.abridges or s.test.world.abridge(s.test, s.failure[0]).observes:
+    if not s.question.abridges or s.test.world.abridge(s.test, s.anomaly.checker).observes:
         return s
     s.budget.check()
     if (hint := s.run(s.best, "the whole run")) is None:
@@ -380,17 +384,15 @@ def _list_causes(shrunk: Shrunk) -> list[Needs]:
 
     No fault is listed as needed, because only the controlled experiments of `sunder explain` prove that.
     """
-    assert shrunk.result is not None, shrunk
+    assert shrunk.result and shrunk.wanted and shrunk.anomaly, shrunk
     faults = [op.index for op in timeline_of(shrunk.result.history).causes]
     return [
         Needs(
-            anomaly=anomaly.message,
+            failure=shrunk.wanted,
+            key=shrunk.anomaly.key,
             attempts=0,
             unclear=faults if shrunk.minimal else [],
             untested=[] if shrunk.minimal else faults,
             settings=shrunk.needed_settings,
         )
-        for verdict in shrunk.result.checks
-        for anomaly in verdict.anomalies
-        if (verdict.checker, anomaly.kind, anomaly.key) == shrunk.failure
     ]

@@ -11,7 +11,7 @@ from itertools import pairwise, product
 
 from msgspec.structs import replace
 
-from sunder.checkers.verdict import LOST, Anomaly
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.core.cluster.cluster import follows_leader
 from sunder.harness.core.spec.parts import Replication
 from sunder.harness.core.spec.test import FAILOVER_ELECTIONS, Test
@@ -79,7 +79,7 @@ def list_tails(
     """
     witness = [o.time for o in schedule.ops if anomaly and o.order in anomaly.proof]
     if anomaly and len(witness) < len(anomaly.proof):  # the final reads show it
-        witness = witness[-1:] if anomaly.kind in LOST else []
+        witness = witness[-1:] if anomaly.is_loss else []
     harm_ns = min(witness[-2:], default=NEVER)
     spans = [*_find_spans(schedule.faults)]
     latest = [each for each in spans if each.injection.time <= harm_ns][:0:-1]

@@ -64,14 +64,12 @@ def end_with_witness(s: Shrinker) -> Schedule:
     """Returns the best schedule without what comes after the proof of its failure."""
     if not (s.witness and (end_ns := s.witness.end_ns)):
         return s.best
-    cut, key, checker = edits.cut(s.best, end_ns), s.failure[2], find_checker(s.failure[0])
+    cut, key, checker = edits.cut(s.best, end_ns), s.anomaly.key, find_checker(s.anomaly.checker)
     if not s.oracle.world.pacing.records_timing:
         return cut
     if end_ns <= s.witness.heal_ns:
         # The run can stop at its anomaly, unless that is a lost write: only the final reads tell it from a stale read.
-        return replace(
-            cut, fails_fast=can_judge_early(checker, s.failure[1]) and not s.question.wanted.is_loss
-        )
+        return replace(cut, fails_fast=can_judge_early(checker, s.anomaly.kind) and not s.anomaly.is_loss)
     # If the cluster does not recover, each check after a round and each final read takes long. So make few of them.
     cut = edits.remove_last_settle(cut)
     return replace(cut, keys=(key,)) if isinstance(key, str) and any(o.key == key for o in cut.ops) else cut
@@ -113,7 +111,7 @@ def cut_by_halves(s: Shrinker) -> None:
 
     The final reads may prove a damage that was done long before them.
     """
-    if s.oracle.world.pacing.records_timing and not s.question.wanted.is_loss:
+    if s.oracle.world.pacing.records_timing and not s.anomaly.is_loss:
         return  # attempts are slow there, and a failure other than lost data mostly has a recent cause
     proof = s.found.proof if s.found else {}
     later = [*takewhile(lambda each: each.order not in proof, reversed(edits.in_order(s.best)))]
@@ -140,7 +138,7 @@ def shorten_pauses(s: Shrinker) -> None:
 
 
 def remove_other_keys(s: Shrinker) -> None:
-    if isinstance(key := s.failure[2], str) and any(o.key == key for o in s.best.ops):
+    if isinstance(key := s.anomaly.key, str) and any(o.key == key for o in s.best.ops):
         s.remove([o for o in s.best.ops if o.key != key], "other keys")
         if not s.best.fails_fast:
             s.consider(replace(s.best, keys=(key,)), "fewer final reads")
@@ -155,7 +153,7 @@ def remove_other_failures(s: Shrinker) -> None:
         if (
             s.found
             and not s.found.proof
-            and {name for name, _, _ in s.found.result.failures} - {s.failure[0]}
+            and any(each.checker != s.anomaly.checker for each in s.found.result.anomalies)
         ):
             s.remove([each for each in s.best.ops if each.f == kind], f"any {kind}")
 

@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.test import Test
-from sunder.harness.judging.result import AnomalyKey
 from sunder.harness.reproduce.conditions import MILDER, list_faults
 from sunder.harness.reproduce.inputs import Replay, with_families_of
 from sunder.harness.reproduce.shrinking import edits
@@ -46,7 +46,8 @@ class Shrinker:
     question: Final[Question]
     witness: Witness | None
     """Where a run of `best` has shown the failure, if that is known."""
-    failure: AnomalyKey
+    anomaly: Anomaly
+    """How that run has shown it."""
     settings: Settings
     best: Schedule
     length_ns_max: int
@@ -64,13 +65,13 @@ class Shrinker:
     """Each schedule that has been the best one, with its settings."""
 
     @classmethod
-    def begin(cls, oracle: Oracle, question: Question, replay: Replay, failure: AnomalyKey) -> Shrinker:
-        """Starts with the whole schedule of a saved run, which has shown `failure`."""
+    def begin(cls, oracle: Oracle, question: Question, replay: Replay, anomaly: Anomaly) -> Shrinker:
+        """Starts with the whole schedule of a saved run, which has shown `anomaly`."""
         source, whole, witness = replay.source, replay.schedule, None
         if source.history is not None:
             followed = source.schedule if source.was_scheduled else None
-            witness = Witness.of(source.anomalies[failure], source.history, followed)
-        return cls(oracle, question, witness, failure, replay.settings, whole, whole.length_ns)
+            witness = Witness.of(anomaly, source.history, followed)
+        return cls(oracle, question, witness, anomaly, replay.settings, whole, whole.length_ns)
 
     def asking(self, **changes: object) -> Shrinker:
         """Returns a copy that continues the search with a changed question. This shrinker stays as it is."""
@@ -116,7 +117,7 @@ class Shrinker:
         if found is None:
             return False
         witness = found.find_witness()
-        self.found, self.witness, self.failure = found, witness, found.failure
+        self.found, self.witness, self.anomaly = found, witness, found.anomaly
         self.settings, self.best = found.settings, found.schedule
         self.trail += ((self.settings, self.best),)
         return True

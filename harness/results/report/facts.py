@@ -86,7 +86,7 @@ def _count_kinds(result: Result) -> Iterator[Fact]:
     kinds = [(v.checker, each, count) for v in result.checks if v.fails for each, count in v.by_kind()]
     if sum(count for _, _, count in kinds) > 1:
         for checker, each, count in kinds:
-            example = "" if each.message in result.message else f": {each.message}"
+            example = "" if each is result.anomalies[0] else f": {each.message}"
             yield "anomaly", f"{count:,} x {checker}/{each.kind}{example}"
 
 

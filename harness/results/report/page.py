@@ -151,10 +151,8 @@ def render(
 
 def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str) -> Markup:
     """Says what broke. The witness must fit below it on a phone, so all else is in the summary."""
-    headline = result.message.removeprefix(f"{result.verdict}: ")
-    names = [*(v.checker for v in result.checks), *(each.name for each in result.obligations)]
-    checker = next((name for name in names if headline.startswith(f"{name}: ")), "")
-    headline = headline.removeprefix(f"{checker}: ")
+    checker = result.subject
+    headline = result.reason.removeprefix(f"{checker}: ")
     claim, sabotage = "", explain_sabotage(result.history.header.config.get(SABOTAGE))
     headline = headline.removesuffix(f" {sabotage}.")
     if worst:

@@ -19,7 +19,7 @@ from typing import IO, Any, ClassVar
 
 import docker.errors
 
-from sunder.checkers.health.crashes import FATAL_SIGNALS
+from sunder.checkers.health.origins import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.containers.compose import Service, unescape

@@ -13,7 +13,8 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from sunder.checkers.health.crashes import FATAL_SIGNALS, HELPER_NS
+from sunder.checkers.health.crashes import HELPER_NS
+from sunder.checkers.health.origins import FATAL_SIGNALS
 from sunder.harness.worlds.nodes.process_table import TREE, WRAPPERS
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.processes import describe_signal

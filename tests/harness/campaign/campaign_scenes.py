@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from failures import make_failure
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
@@ -15,10 +16,10 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.conditions import Conditions
 
-LOST = Failure("dynamo", "lost_writes", "vanished")
-STALE = Failure("dynamo", "linearizability", "stale-read")
-DIVERGED = Failure("dynamo", "convergence", "diverged")
-PANIC = Failure("dynamo", "logs", "panic", "main")
+LOST = make_failure("dynamo", "lost_writes", "vanished")
+STALE = make_failure("dynamo", "linearizability", "stale-read")
+DIVERGED = make_failure("dynamo", "convergence", "diverged")
+PANIC = make_failure("dynamo", "logs", "panic", "main")
 MUTED = Note(muted=True)
 
 

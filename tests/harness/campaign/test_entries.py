@@ -19,6 +19,7 @@ from campaign_scenes import (
     summarize,
     trace,
 )
+from failures import make_failure
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
@@ -73,7 +74,7 @@ def test_a_job_counts_with_its_last_verdict() -> None:
 def test_a_job_is_listed_under_each_alarm_and_its_worst_failure_that_nobody_knows(
     note: Note, listed: list[Failure]
 ) -> None:
-    failed = red("a", LOST, Failure("dynamo", "cart", "lost"), STALE, DIVERGED, PANIC)
+    failed = red("a", LOST, make_failure("dynamo", "cart", "lost"), STALE, DIVERGED, PANIC)
     assert sort([failed], notes={"lost": note}) == {each.symptom: "a" for each in (LOST, PANIC, *listed)}
 
 
@@ -208,7 +209,7 @@ def test_a_note_keeps_all_that_the_runs_showed_and_the_faults_that_they_share() 
 def test_a_later_small_run_is_another_bug_if_it_needs_less_or_something_else(
     first: Conditions, second: Conditions, ids: str
 ) -> None:
-    later = small("b", second, Failure("dynamo", "cart", "lost"), passes={LOST.checker: False})
+    later = small("b", second, make_failure("dynamo", "cart", "lost"), passes={LOST.checker: False})
     assert [*sort([small("a", first)], [red("a"), red("b"), later])] == ids.split()
 
 
@@ -366,7 +367,7 @@ def test_an_entry_without_a_job_is_listed_if_it_is_a_failure() -> None:
 
 
 def test_the_most_urgent_entry_comes_first() -> None:
-    gone, muted, error, old, bug = (Failure("dynamo", "cart", each) for each in "abcde")
+    gone, muted, error, old, bug = (make_failure("dynamo", "cart", each) for each in "abcde")
     log = [red("a", muted), job(Valid.HARNESS_ERROR, "b", error), red("c", old), red("d", STALE)]
     log += [red("e", log=["WARN x"]), *[red("f", log=["WARN y"])] * 2, *[red("g")] * 3, *CALM]
     found = sort(

@@ -18,6 +18,7 @@ from campaign_scenes import (
     summarize,
     trace,
 )
+from failures import make_failure
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
@@ -56,7 +57,7 @@ def mute(*campaigns: list[AnyRecord]) -> dict[str, Note]:
 
 
 def unknown(error_class: str, kind: str = "errors") -> Outcome:
-    return job(Valid.UNKNOWN, "u", Failure("dynamo", "unknown", kind, error_class))
+    return job(Valid.UNKNOWN, "u", Failure("dynamo", "unknown", kind, origin=error_class))
 
 
 # Open failures
@@ -133,7 +134,7 @@ def test_a_fix_closes_only_the_failures_of_the_compared_run() -> None:
 
 
 def test_a_crash_or_an_outage_has_an_entry_and_a_mute_of_its_own() -> None:
-    for other in (Failure("dynamo", "crashes", "crash"), Failure("dynamo", "outages", "outage")):
+    for other in (make_failure("dynamo", "crashes", "crash"), make_failure("dynamo", "outages", "outage")):
         log: list[AnyRecord] = [green(), red("a", LOST, other, STALE)]
         assert [each.id for each in summarize(log).entries] == ["lost", other.symptom]
         assert [each.id for each in summarize(log, notes={"lost": mute(log)["lost"]}).red] == [other.symptom]
@@ -300,7 +301,7 @@ def test_one_run_that_the_base_does_not_repeat_puts_an_old_bug_in_doubt() -> Non
 
 
 def test_a_workaround_first_removes_the_fault_that_the_witness_names() -> None:
-    outage = Failure("dynamo", "outages", "outage")
+    outage = make_failure("dynamo", "outages", "outage")
 
     def had(*families: str) -> dict[str, Any]:
         return {"traits": families, "settings": Settings(nemesis=families), "seconds": 1}

@@ -12,6 +12,7 @@ from xml.etree import ElementTree
 
 import msgspec
 import pytest
+from failures import make_failure
 from hypothesis import Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -38,7 +39,7 @@ CAMPAIGN = POWER_LOSSES | {"shrink": "1s", "again": 0}
 def name_symptom(name: str) -> str:
     """Returns the symptom for the id of an entry, or for a fingerprint."""
     *parts, system = re.split("[+@]", name)[0].split("/")
-    return Failure(system, *parts).symptom if len(parts) == 2 else f"{'/'.join(parts)}/{system}"
+    return make_failure(system, *parts).symptom if len(parts) == 2 else f"{'/'.join(parts)}/{system}"
 
 
 def list_symptoms(entry: dict[str, Any]) -> set[str]:

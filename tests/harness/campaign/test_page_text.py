@@ -52,7 +52,7 @@ def calm(seconds: float = 1.0) -> list[Outcome]:
 def test_the_top_names_what_is_new_and_what_is_still_open_and_gives_one_command() -> None:
     s = summarize_all([green(), red("a", STALE)], [green(), red("b", STALE), red("c", LOST)])
     top = read(find(s, "verdict"))
-    assert "Campaign 1 (2027-01-01) was invalid too. New: Vanished. Still open: Stale-read." in top
+    assert "Campaign 1 (2027-01-01) was invalid too. New: Lost write. Still open: Stale read." in top
     assert "sunder replay runs/c" in top
 
 
@@ -117,7 +117,7 @@ def test_a_bug_lists_the_other_failures_of_its_runs_and_links_its_commit() -> No
 
 def test_a_pull_request_is_compared_with_its_base_and_has_no_trend() -> None:
     s = summarize_all(calm(), [green(), red("a"), trace("a", on_base="lacks it")], base="0f9e8d")
-    assert "Not in the base: Vanished." in read(find(s, "verdict"))
+    assert "Not in the base: Lost write." in read(find(s, "verdict"))
     assert not find(s, "trend")
 
 

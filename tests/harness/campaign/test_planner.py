@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable
 
 import pytest
+from failures import make_failure
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
@@ -58,7 +59,7 @@ def test_an_error_of_all_workloads_ends_them_all() -> None:
 
 
 def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
-    failures = ((Failure("dynamo", "cart", "stale"), ""),)
+    failures = ((make_failure("dynamo", "cart", "stale"), ""),)
     jobs = search(lambda job: replace(passes(job), verdict=Valid.INVALID, failures=failures), "lockstep")
     assert [each.settings.go_on_after for each in jobs[:3]] == [(), ("cart/stale",), ()]
     assert jobs[2].settings.fail_fast
@@ -69,7 +70,7 @@ def test_a_pull_request_keeps_the_faults_of_an_old_bug_in_more_jobs() -> None:
         defaults = {"dense": True, "nemesis": ["kill", "clock"]}
         plan = config.plan({"workloads": "cart", "worlds": "sim", "defaults": defaults}, name="a", source="a")
         planner, kills = Planner(replace(plan, base=base, shares={("sim", "cart"): 1}), 1, [], Counter()), 0
-        failures = ((Failure("dynamo", "cart", "stale"), ""),)
+        failures = ((make_failure("dynamo", "cart", "stale"), ""),)
         for _ in range(40):
             job = planner.choose(())
             assert job
@@ -115,7 +116,7 @@ def test_an_error_that_only_a_crashed_start_has_had_is_avoided() -> None:
 
 def test_a_failure_that_needs_a_setting_costs_no_family() -> None:
     def make(is_red: bool) -> Outcome:
-        failures = ((Failure("dynamo", "cart", "stale"), ""),) if is_red else ()
+        failures = ((make_failure("dynamo", "cart", "stale"), ""),) if is_red else ()
         return Outcome(
             configuration="a",
             settings=Settings(nemesis=CORE),

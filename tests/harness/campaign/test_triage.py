@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from failures import make_failure
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.log import open_log
@@ -16,7 +17,7 @@ from sunder.harness.judging.failure import Failure
 
 Job = dict[str, Any]
 
-STALE = Failure("dynamo", "linearizability", "stale-read")
+STALE = make_failure("dynamo", "linearizability", "stale-read")
 GREEN: Job = {"verdict": Valid.VALID}
 RED: Job = {"verdict": Valid.INVALID, "failures": ((STALE, "Stale read"),)}
 UNTESTED: Job = {"verdict": Valid.UNKNOWN, "gaps": ("fault:kill",)}

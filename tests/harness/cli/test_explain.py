@@ -14,6 +14,7 @@ from commands import printed, python, refused
 
 from sunder.harness.cli.main import call
 from sunder.harness.explain.needs import Needs
+from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import experiments
 from sunder.harness.results import run_folder
 from sunder.history.op import Header
@@ -79,7 +80,11 @@ def test_experiments_tell_the_needed_fault_from_the_needless_one(
     assert not json.loads(printed(["explain", "runs/latest", "--budget", "0", "--json"], 1).out)["needs"]
     with monkeypatch.context() as patch:  # permissions would not stop root
         patch.setattr(run_folder, "write_file", Mock(side_effect=OSError(errno.EROFS, "Read-only")))
-        patch.setattr(experiments, "find_needed_faults", Mock(return_value=Needs(anomaly="", attempts=1)))
+        patch.setattr(
+            experiments,
+            "find_needed_faults",
+            Mock(return_value=Needs(failure=Failure("", "", ""), attempts=1)),
+        )
         assert printed(["explain", "runs/latest"], 1).err.count("cannot keep these results: Read-only") == 1
 
     told = printed(["explain", "runs/latest"], 1).out

@@ -7,12 +7,12 @@ from pathlib import Path
 import many_runs
 import pytest
 from commands import printed, refused
+from failures import make_failure
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.old_runs import close_entry
 from sunder.harness.cli.main import call
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure import Failure
 
 
 @pytest.fixture(autouse=True)
@@ -66,7 +66,10 @@ def test_invalid_runs_are_deleted_only_if_they_had_a_planted_bug(runs: Path) -> 
 def test_failures_of_a_campaign_are_deleted_only_if_all_their_bugs_are_closed(runs: Path) -> None:
     folder = runs / "nightly"
     lost, both, unknown = (many_runs.one(folder, number, verdict=Valid.INVALID) for number in range(3))
-    loss, panic = Failure("dynamo", "lost_writes", "lost"), Failure("dynamo", "logs", "crash", "ring.Add")
+    loss, panic = (
+        make_failure("dynamo", "lost_writes", "lost"),
+        make_failure("dynamo", "logs", "crash", "ring.Add"),
+    )
     many_runs.add_campaign(folder, {lost: [loss], both: [loss, panic]})
     assert call(["prune", "--keep", "0", "--yes"]) == 0
     assert [run.is_dir() for run in (lost, both, unknown)] == [True, True, True]

@@ -4,6 +4,7 @@ from collections import Counter
 from typing import Any
 
 import pytest
+from failures import make_failure
 from log_store import LogStore
 from msgspec.structs import replace
 
@@ -13,7 +14,6 @@ from sunder.harness.campaign import config
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import Outcome
-from sunder.harness.judging.failure import Failure
 from sunder.history.generator import SECOND
 from sunder.history.op import ENDED_EARLY
 from sunder.nemeses import KILL, PARTITION
@@ -80,7 +80,7 @@ def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_or_proved_bug(
 ) -> None:
     plan = config.plan({"worlds": world, "seeds": 1, "defaults": {"dense": True}}, name="a", source="a.yaml")
     plan = replace(plan, notes={"lost": Note(muted=True, symptoms=("lost",))})
-    [(label, settings)], failure = plan.labelled.items(), Failure("dynamo", "cart", "stale")
+    [(label, settings)], failure = plan.labelled.items(), make_failure("dynamo", "cart", "stale")
     earlier = Outcome(
         configuration=label, settings=settings, verdict=sunder.Valid.INVALID, failures=((failure, ""),)
     )

@@ -5,10 +5,11 @@ from itertools import product
 from typing import Any
 
 import pytest
+from failures import make_anomaly, make_failure
 from msgspec.structs import replace
 
 from sunder.checkers.obligations import Obligation, Status, checker_of
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -33,7 +34,7 @@ from sunder.nemeses.pins import Pins
 from sunder.nemeses.process import PowerLoss
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
-LOST, STALE = (Failure("dynamo", "cart", each) for each in ("lost", "stale"))
+LOST, STALE = (make_failure("dynamo", "cart", each) for each in ("lost", "stale"))
 SETTINGS = Settings(world="sim", workload="cart", nemesis=("kill", "pause"), seed=1, time_seconds=1)
 SCHEDULE = Schedule(
     workload="cart", seed=50, ops=(TimedOp(0, 0, "get"),), faults=(TimedFault(1_000, Kill(("n1",)), 1),)
@@ -47,7 +48,13 @@ nemesis ok     kill {"verified":false} family=kill
 def result(*unproved: str, shows: Failure | None = None, history: str = "") -> Result:
     statuses = {"cart": Status.BROKEN if shows else Status.MET} | dict.fromkeys(unproved, Status.OPEN)
     checks = (
-        [Verdict(checker="cart", valid=Valid.INVALID, anomalies=(Anomaly(kind=shows.kind, message=""),))]
+        [
+            Verdict(
+                checker="cart",
+                valid=Valid.INVALID,
+                anomalies=(make_anomaly("cart", kind=shows.kind, message=""),),
+            )
+        ]
         if shows
         else []
     )

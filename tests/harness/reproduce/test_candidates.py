@@ -5,6 +5,7 @@ from itertools import combinations_with_replacement
 from typing import Any
 
 import pytest
+from failures import make_anomaly
 from generators import simulate
 from msgspec.structs import replace
 
@@ -43,7 +44,7 @@ def make(*events: str | f.Action, gap_ns: int = SECOND) -> Schedule:
 
 
 def seen(*witness: int, kind: str = "lost", **more: Any) -> Anomaly:
-    return Anomaly(kind=kind, key="x", message="", witness=witness, **more)
+    return make_anomaly("set_full", kind=kind, key="x", message="", witness=witness, **more)
 
 
 def spell(schedules: Iterable[Schedule]) -> str:

@@ -13,13 +13,14 @@ from typing import Any
 
 import pytest
 from commands import printed, refused
+from failures import make_failure
 from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.obligations import Status
 from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import list_failures
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempt_ids import (
     ORIGINAL,
@@ -43,7 +44,7 @@ LETTERS: dict[str, Outcome] = {
     "?": "unknown",
     "E": "error",
 }
-DIVERGED = Failure("dynamo", "convergence", "diverged")
+DIVERGED = make_failure("dynamo", "convergence", "diverged")
 BUILDS = ("--before", "V=old", "--after", "V=new")
 
 Script = Callable[..., list[AttemptId]]
@@ -337,7 +338,7 @@ def test_an_attempt_must_prove_what_the_failing_run_has_proved(failure: Path) ->
     original = Original.of(full, (), is_shrunk=True)
     assert [original.judge(NewSeed(1), each).outcome for each in (full, empty)] == ["passed", "unknown"]
     assert (
-        Original([Failure("dynamo", "other", "kind")], (), ())
+        Original([make_failure("dynamo", "other", "kind")], (), ())
         .judge(NewSeed(1), sunder.check(failure))
         .outcome
         == "failed differently"
@@ -392,7 +393,10 @@ def test_an_option_replaces_the_drawn_one_but_not_the_release(tmp_path: Path) ->
 
 @pytest.mark.parametrize(("kind", "worst"), [("lost", 1), ("stale-read", 0)])
 def test_a_lost_write_is_worse_than_a_panic_but_a_stale_read_is_not(kind: str, worst: int) -> None:
-    failures = (Failure("etcd", "logs", "crash", "main.f"), Failure("etcd", "linearizability", kind))
+    failures = (
+        make_failure("etcd", "logs", "crash", "main.f"),
+        make_failure("etcd", "linearizability", kind),
+    )
     assert min(failures, key=lambda each: each.severity) == failures[worst]
 
 

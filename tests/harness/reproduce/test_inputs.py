@@ -11,9 +11,10 @@ from typing import Any
 import msgspec
 import pytest
 from commands import printed, refused
+from failures import make_anomaly
 from saved_runs import schedule_text
 
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.build import run_settings
 from sunder.harness.core import execution
 from sunder.harness.reproduce import inputs
@@ -81,7 +82,11 @@ def test_a_run_of_a_world_that_is_gone_is_judged_but_not_replayed(calm: Path) ->
 def _invalid(*kinds: str) -> dict[str, Any]:
     """An invalid result with one anomaly of each kind."""
     verdicts = [
-        Verdict(checker=kind, valid=Valid.INVALID, anomalies=(Anomaly(kind=kind, message=f"{kind} of k1"),))
+        Verdict(
+            checker=kind,
+            valid=Valid.INVALID,
+            anomalies=(make_anomaly(kind, kind=kind, message=f"{kind} of k1"),),
+        )
         for kind in kinds
     ]
     return {"verdict": Valid.INVALID, "message": f"{kinds[0]} of k1", "checks": verdicts}

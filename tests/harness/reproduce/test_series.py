@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from failures import make_failure
 
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempt_ids import (
@@ -33,7 +34,7 @@ from sunder.harness.reproduce.series import (
 )
 
 MS = 10**6
-LOST, STALE, SLOW = (Failure("dynamo", "cart", each) for each in ("lost", "stale", "slow"))
+LOST, STALE, SLOW = (make_failure("dynamo", "cart", each) for each in ("lost", "stale", "slow"))
 LETTERS: dict[str, tuple[Outcome, tuple[Failure, ...]]] = {
     ".": ("passed", ()),
     "?": ("unknown", ()),
@@ -357,7 +358,10 @@ def test_a_rare_other_failure_is_looked_for_with_its_own_schedule(tmp_path: Path
 def test_a_failure_that_has_only_lost_its_log_line_is_no_other_bug() -> None:
     old = Series("old", lambda numbers: (Attempt(n, "failed", failures=(marked,)) for n in numbers))
     others = Others(
-        marked := Failure("dynamo", "cart", "lost", log_lines=("line",)), old, build(".", "F....."), SAVED
+        marked := make_failure("dynamo", "cart", "lost", log_lines=("line",)),
+        old,
+        build(".", "F....."),
+        SAVED,
     )
     assert Comparison(others, 6).decide(5, lambda: True).word == "fails differently"
 

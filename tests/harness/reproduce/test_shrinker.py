@@ -7,9 +7,10 @@ from math import inf
 from typing import Any
 
 import pytest
+from failures import make_anomaly, make_failure
 from msgspec.structs import replace
 
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.configuration import encode_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
@@ -64,7 +65,7 @@ def showing(*keys: tuple[str, str, str], judged: bool = True, **more: Any) -> Re
             checker=c,
             valid=Valid.INVALID,
             judged=judged,
-            anomalies=(Anomaly(kind=kind, key=key, message="", **more),),
+            anomalies=(make_anomaly(c, kind=kind, key=key, message="", **more),),
         )
         for c, kind, key in keys
     )
@@ -77,7 +78,7 @@ def showing(*keys: tuple[str, str, str], judged: bool = True, **more: Any) -> Re
     )
 
 
-ASKED = Question(LOST[0], Failure("dynamo", *LOST[:2]))
+ASKED = Question(LOST[0], make_failure("dynamo", *LOST[:2]))
 
 
 def make_oracle(world: str = "sim") -> Oracle:
@@ -98,12 +99,15 @@ def start(
         question: Question, settings: Settings, schedule: Schedule, doing: str, number: int = 0
     ) -> Failing | None:
         tried.append(schedule)
-        return Failing(settings, schedule, result, key) if fails(schedule) else None
+        return Failing(settings, schedule, result, result.anomalies[0]) if fails(schedule) else None
 
     oracle.once = once
-    found, question = Failing(SETTINGS, best, result, key), Question(key[0], Failure("dynamo", *key[:2]))
+    found, question = (
+        Failing(SETTINGS, best, result, result.anomalies[0]),
+        Question(key[0], make_failure("dynamo", *key[:2])),
+    )
     witness = Witness.of(found.anomaly, result.history, None)
-    return Shrinker(oracle, question, witness, key, SETTINGS, best, best.length_ns, found), tried
+    return Shrinker(oracle, question, witness, found.anomaly, SETTINGS, best, best.length_ns, found), tried
 
 
 def test_each_kind_of_simplicity_outweighs_all_later_ones() -> None:
@@ -221,10 +225,10 @@ def test_a_failure_in_the_third_attempt_keeps_its_seed_and_makes_the_oracle_more
         (showing(("lost_writes", "clobbered", "x")), {}, False),
         (showing(("lost_writes", "clobbered", "x")), {"is_thorough": True}, True),
         (showing(("lost_writes", "phantom", "x"), ("cart", "lost", "x")), {"is_thorough": True}, False),
-        (showing(LOST), {"only": LOST}, True),
-        (showing(LOST), {"only": (*LOST[:2], "y")}, False),
-        (showing(LOST), {"only": (*LOST[:2], "n1")}, True),
-        (showing(LOST), {"wanted": Failure("dynamo", *LOST[:2], log_lines=("WARN x",))}, False),
+        (showing(LOST), {"key": "x"}, True),
+        (showing(LOST), {"key": "y"}, False),
+        (showing(LOST), {"key": "n1"}, True),
+        (showing(LOST), {"wanted": make_failure("dynamo", *LOST[:2], log_lines=("WARN x",))}, False),
     ],
 )
 def test_only_the_wanted_failure_counts(
@@ -250,7 +254,7 @@ def test_the_proof_is_the_witness_without_its_context_and_is_never_removed() -> 
     s, _ = start(make(3), bool, witness=(0, 2, 4, 7), context=(2,), without=("all is well",))
     assert s.found and (s.found.proof, s.found.list_refused()) == ({0: "all is well", 2: GONE}, {1})
     assert not replace(s.found, has_witness=False).proof
-    assert not replace(s.found, result=showing(LOST, witness=(0,), unproven="too long")).proof
+    assert not replace(s.found, anomaly=replace(s.anomaly, unproven="too long")).proof
     assert s.explain_events() == []
     assert s.remove(s.best.ops, "all") and s.explain_events() == ["all is well", GONE]
 
@@ -454,7 +458,7 @@ def search(
         result=showing(LOST),
         environment={"scheduled": True},
     )
-    return shrink(source, {}, [Failure("dynamo", *LOST[:2])], budget_seconds, world, **more)[1], tried
+    return shrink(source, {}, [make_failure("dynamo", *LOST[:2])], budget_seconds, world, **more)[1], tried
 
 
 @pytest.mark.parametrize(
@@ -596,7 +600,7 @@ def test_a_run_moves_to_the_simulator_if_it_fails_there_unless_the_user_names_a_
     source = Input(
         name="run", settings=replace(SETTINGS, world="docker"), schedule=make(1), result=showing(LOST)
     )
-    shrink(source, {}, [Failure("dynamo", *LOST[:2])], 30, world, operations_seconds=7)
+    shrink(source, {}, [make_failure("dynamo", *LOST[:2])], 30, world, operations_seconds=7)
     assert searches == ([(shrunk_in, 130, 7)] if shrunk_in else [])
 
 

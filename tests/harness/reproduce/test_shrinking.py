@@ -100,7 +100,9 @@ def test_a_run_that_kept_its_size_is_not_called_shrunk(
     red: sunder.Result, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def give_up(source: Any, *_: Any) -> Any:
-        return source.settings, shrinking.Shrunk(schedule=source.schedule, attempts=3, result=red)
+        return source.settings, shrinking.Shrunk(
+            schedule=source.schedule, attempts=3, result=red, anomaly=red.anomalies[0]
+        )
 
     monkeypatch.setattr(shrinking, "shrink", give_up)
     assert "NOT SHRUNK" in printed(["shrink", "runs/latest"], 2).out
@@ -115,7 +117,9 @@ def test_the_answer_makes_sense_if_one_event_is_left_or_none(
 ) -> None:
     def keep_few(source: Any, *_: Any) -> Any:
         schedule = replace(source.schedule, ops=source.schedule.ops[:left], faults=())
-        return source.settings, shrinking.Shrunk(schedule=schedule, attempts=1, result=red, minimal=True)
+        return source.settings, shrinking.Shrunk(
+            schedule=schedule, attempts=1, result=red, anomaly=red.anomalies[0], minimal=True
+        )
 
     monkeypatch.setattr(shrinking, "shrink", keep_few)
     assert said in " ".join(printed(["shrink", "runs/latest"]).out.split())

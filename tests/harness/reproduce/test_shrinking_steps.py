@@ -14,6 +14,7 @@ import msgspec
 import pytest
 from commands import printed, refused
 from containers import needs_compose
+from failures import make_anomaly, make_failure
 
 from sunder import Docker, Lockstep, option
 from sunder.checkers.verdict import Anomaly, Valid, Verdict
@@ -25,8 +26,7 @@ from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
-from sunder.harness.judging.failure import Failure
-from sunder.harness.judging.result import AnomalyKey, Result
+from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import emitting, inputs, races, shrinking
 from sunder.harness.reproduce.attempts import STEPS_MAX, Attempt, Original
 from sunder.harness.reproduce.conditions import find_conditions, list_faults
@@ -49,7 +49,7 @@ from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 
 SECOND = 1_000_000_000
 WANTED = ("durability", "too-few-copies", "k4")
-FAILURE = Failure("dynamo", *WANTED[:2])
+FAILURE = make_failure("dynamo", *WANTED[:2])
 KILL = Kill(("n1",))
 RESTART = Restart(("n1",))
 
@@ -68,7 +68,9 @@ def schedule() -> Schedule:
 
 def saved(world: str = "docker", whole: Schedule | None = None) -> Input:
     """A run that lost put 4 to k4."""
-    anomaly = Anomaly(kind=WANTED[1], key="k4", message="put 4 of key k4 is lost", witness=(4, 300))
+    anomaly = make_anomaly(
+        WANTED[0], kind=WANTED[1], key="k4", message="put 4 of key k4 is lost", witness=(4, 300)
+    )
     verdict = Verdict(checker="durability", valid=Valid.INVALID, anomalies=(anomaly,))
     return Input(
         name="runs/x",
@@ -109,10 +111,10 @@ def nodes_that_fail(
     return tried
 
 
-def outcome(candidate: Schedule, shows: AnomalyKey | None) -> Result:
+def outcome(candidate: Schedule, shows: tuple[str, str, str] | None) -> Result:
     bad: list[Verdict] = []
     if shows is not None:
-        anomaly = Anomaly(kind=shows[1], key=shows[2], message="lost")
+        anomaly = make_anomaly(shows[0], kind=shows[1], key=shows[2], message="lost")
         bad = [Verdict(checker=shows[0], valid=Valid.INVALID, anomalies=(anomaly,))]
     return Result(
         verdict=Valid.INVALID if bad else Valid.VALID,
@@ -466,7 +468,9 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
         """Returns an outcome whose witness consists of the first put and the first get."""
         found = ran(make_test(settings, candidate))
         text = "0 invoke put key=x value=1\n0 ok put\n1 invoke get key=x\n1 ok get value=[]"
-        bad = Anomaly(kind=WANTED[1], key="x", message="", witness=(0, 2), without=("", "all is well"))
+        bad = make_anomaly(
+            WANTED[0], kind=WANTED[1], key="x", message="", witness=(0, 2), without=("", "all is well")
+        )
         verdict = msgspec.structs.replace(found.checks[0], anomalies=(bad,))
         return msgspec.structs.replace(found, history=parse(text), checks=(verdict,))
 
@@ -480,7 +484,7 @@ def test_operations_that_prove_the_failure_are_not_tried_again(monkeypatch: pyte
 
 
 def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    diverged = Anomaly(kind="diverged", key="k4", message="replicas differ")
+    diverged = make_anomaly("convergence", kind="diverged", key="k4", message="replicas differ")
     also = Verdict(checker="convergence", valid=Valid.INVALID, anomalies=(diverged,))
     source = saved()
     assert source.result is not None
@@ -494,7 +498,11 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
     replace_runs(monkeypatch, run)
     settings, found = shrinking.shrink(source, {}, source.list_failures(), 1e6)
     assert settings.world == "sim"
-    assert found.result is not None and found.failure == elsewhere
+    assert (
+        found.result
+        and found.anomaly
+        and (found.anomaly.checker, found.anomaly.kind, found.anomaly.key) == elsewhere
+    )
     assert shrinking.shrink(source, {}, [FAILURE], 1e6, "sim")[1].result is None
 
 
@@ -502,7 +510,7 @@ def test_the_simulator_may_show_a_less_serious_failure(monkeypatch: pytest.Monke
 def test_only_the_test_of_a_small_run_needs_an_effect_of_each_fault(tmp_path: Path, steps: int) -> None:
     history = parse('nemesis invoke settle {"fault":"settle"} heal=true\nnemesis ok settle\n' * steps)
     found = msgspec.structs.replace(outcome(schedule(), WANTED), history=history)
-    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, failure=WANTED)
+    shrunk = Shrunk(schedule=schedule(), attempts=9, result=found, anomaly=found.anomalies[0])
     emitting.write_test(saved(), saved().settings, shrunk, file := tmp_path / "test_it.py", Rate(1, 5))
     assert "failed=1, times=5" in file.read_text()
     assert ("ineffective=None" in file.read_text()) == (steps > STEPS_MAX)
@@ -512,7 +520,7 @@ def test_only_the_test_of_a_small_run_needs_an_effect_of_each_fault(tmp_path: Pa
     ("shown", "counts"), [((*WANTED[:2], "k9"), True), ((WANTED[0], "phantom", "k4"), False)]
 )
 def test_another_key_is_the_same_failure_but_another_kind_is_not(
-    monkeypatch: pytest.MonkeyPatch, shown: AnomalyKey, counts: bool
+    monkeypatch: pytest.MonkeyPatch, shown: tuple[str, str, str], counts: bool
 ) -> None:
     replace_runs(monkeypatch, lambda _, candidate, **__: outcome(candidate, shown))
     assert (minimised(world="sim").result is not None) == counts
@@ -585,7 +593,7 @@ def test_an_emitted_test_loads_the_client_and_the_compose_file(
     )
     source = Input(name="it", settings=settings, schedule=kept)
     found = outcome(kept, WANTED)
-    shrunk = Shrunk(schedule=kept, attempts=9, result=found, failure=WANTED)
+    shrunk = Shrunk(schedule=kept, attempts=9, result=found, anomaly=found.anomalies[0])
     emitting.write_test(source, settings, shrunk, Path("test_it.py"), Rate(5, 5))
 
     del DATABASES[system], sys.modules["lists_client"]  # unload the plugin, as in a new process

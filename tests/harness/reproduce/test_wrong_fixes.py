@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 from commands import ROOT, python
+from failures import make_failure
 
-from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempt_ids import (
     ORIGINAL,
     Variation,
@@ -59,5 +59,5 @@ def test_a_build_that_hangs_in_one_variation_is_not_fixed() -> None:
     new = Series(
         "new", lambda numbers: (Attempt(n, "error" if n == Variation(28) else "passed") for n in numbers)
     )
-    others = Others(Failure("kv", "lost_writes", "lost"), old, new, Attempt(ORIGINAL, "failed"))
+    others = Others(make_failure("kv", "lost_writes", "lost"), old, new, Attempt(ORIGINAL, "failed"))
     assert Comparison(others, 30).decide(5, lambda: True).word == "undecided"

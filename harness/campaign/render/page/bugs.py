@@ -175,9 +175,7 @@ def _read_witness(run: Path, failure: Failure, size: int | None) -> Sequence[str
     """`size` is only part of the cache key. It changes when shrinking has replaced the run."""
     with suppress(OSError, UsageError, Malformed, LookupError):
         result, file = run_folder.read_run(run).result, run_files.find_history(run)
-        checks = result.checks if result and not find_windowed_header(file) else ()
-        for checker, anomaly in ((v.checker, each) for v in checks if v.fails for each in v.anomalies):
-            if Failure.of(failure.system, checker, anomaly).symptom == failure.symptom:
-                lines = witness_lines(anomaly, read_journal(file), proof=False)
-                return [*lines[:WITNESS_LINES_SHOWN], *(["..."] if lines[WITNESS_LINES_SHOWN:] else [])]
+        for anomaly in failure.select(result.anomalies if result and not find_windowed_header(file) else ()):
+            lines = witness_lines(anomaly, read_journal(file), proof=False)
+            return [*lines[:WITNESS_LINES_SHOWN], *(["..."] if lines[WITNESS_LINES_SHOWN:] else [])]
     return ()

@@ -16,7 +16,7 @@ from typing import IO
 from msgspec.structs import replace
 
 from sunder import lockstep
-from sunder.checkers.health.crashes import FATAL_SIGNALS
+from sunder.checkers.health.origins import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.logs.stack_traces import select_own
 from sunder.harness.core.spec.running_world import Reply, State

@@ -13,6 +13,7 @@ import hostile
 import pytest
 import sample_runs
 from commands import python
+from failures import make_anomaly
 from msgspec.structs import replace
 
 from sunder.checkers.figures.measure import measure
@@ -238,7 +239,7 @@ def test_long_lists_of_anomalies_and_faults_are_folded() -> None:
 
 
 def broken(checker: str, kind: str, **more: Any) -> Verdict:
-    found = Anomaly(kind=kind, message=f"Found by {checker}")
+    found = make_anomaly(checker, kind=kind, message=f"Found by {checker}")
     return Verdict(checker=checker, valid=Valid.INVALID, anomalies=(found,), **more)
 
 

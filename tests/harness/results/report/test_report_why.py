@@ -12,6 +12,7 @@ import msgspec
 import pytest
 import sample_runs
 from commands import printed, refused
+from failures import make_anomaly, make_failure
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -49,7 +50,9 @@ HISTORY = History(
         Op(1, "ok", "get", "k7", [], node="n2", time=60_001 * MS),
     ],
 )
-LOST = Anomaly(kind="lost", key="k7", message="`put 41` is lost", witness=(0, 4), why=("", ""))
+LOST = make_anomaly(
+    "linearizability", kind="lost", key="k7", message="`put 41` is lost", witness=(0, 4), why=("", "")
+)
 
 
 def report(events: Sequence[Event] = (), history: History = HISTORY, **logs: str) -> str:
@@ -486,7 +489,7 @@ WAITING = History(
     HISTORY.header,
     [Op(0, "invoke", "get", "k7", node="n1"), Op(0, "info", "get", "k7", node="n1", time=31_000 * MS)],
 )
-OUTAGE = Anomaly(kind="outage", message="", witness=(0,))
+OUTAGE = make_anomaly("outages", kind="outage", message="", witness=(0,))
 
 
 def list_beats(node: str, answered_until_ms: int) -> list[Event]:
@@ -555,7 +558,9 @@ def test_an_error_that_repeats_is_quoted_and_accuses_its_node_unless_it_names_an
 
 
 def crash(at_ms: int, *trace: str) -> Anomaly:
-    return Anomaly(kind="crash", message="", obligation="node:n2", node="n2", at_ns=at_ms * MS, trace=trace)
+    return make_anomaly(
+        "crashes", kind="crash", message="", obligation="node:n2", node="n2", at_ns=at_ms * MS, trace=trace
+    )
 
 
 def test_a_crash_shows_its_last_input_without_blaming_it() -> None:
@@ -643,7 +648,9 @@ def list_members() -> tuple[Anomaly, History]:
     ]
     for at_ms, node in ((9_000, "n1"), (9_100, "n2")):
         ops += [Op("probe", each, "member-digest", node=node, time=at_ms * MS) for each in ("invoke", "ok")]
-    differs = Anomaly(kind="diverged", node="n2", message="Members differ", witness=(0, 2, 4), context=(0,))
+    differs = make_anomaly(
+        "digests", kind="diverged", node="n2", message="Members differ", witness=(0, 2, 4), context=(0,)
+    )
     return differs, History(HISTORY.header, ops)
 
 
@@ -654,12 +661,22 @@ def test_a_fault_that_is_only_near_is_not_blamed_until_an_experiment_needs_it() 
     tested = explain(
         [],
         *list_members(),
-        needs=[Needs(anomaly="Members differ", attempts=9, needed=[NeededFault(0, 4, 5)])],
+        needs=[
+            Needs(
+                failure=make_failure("dynamo", "digests", "diverged"),
+                attempts=9,
+                needed=[NeededFault(0, 4, 5)],
+            )
+        ],
     )
     assert re.fullmatch(
         "It needs kill-at-failpoint n2 .*: 4 of 5 attempts fail with it, none without.", tested.needs[0]
     )
-    needless = explain([], *list_members(), needs=[Needs(anomaly="Members differ", attempts=2, needless=1)])
+    needless = explain(
+        [],
+        *list_members(),
+        needs=[Needs(failure=make_failure("dynamo", "digests", "diverged"), attempts=2, needless=1)],
+    )
     assert "kill" not in "".join(explanation.write_text(needless))
 
 
@@ -699,7 +716,7 @@ def test_debug_gets_a_moment_unless_it_chooses_this_anomaly_itself(
     run = save(
         tmp_path,
         Settings(world=world),
-        LOST if is_default else msgspec.structs.replace(LOST, message="another"),
+        LOST if is_default else msgspec.structs.replace(LOST, witness=(2, 4)),
     )
     steps = explain([*COPIED, *GET], list_steps=read_evidence(run).list_steps).commands
     stops = [each.command for each in steps if each.purpose.startswith("Stop")]

@@ -1,4 +1,4 @@
-"""Symptoms: observations of a checker that count against the database unless a fault excuses them."""
+"""Incidents: observations of a checker that count against the database unless a fault excuses them."""
 
 from collections.abc import Sequence
 from enum import StrEnum
@@ -9,8 +9,8 @@ from sunder.timeline.episodes import Span
 from sunder.timeline.steps import Subject
 
 
-class Kind(StrEnum):
-    """The kinds of symptoms. Each value is the description that the docs and the report show."""
+class IncidentKind(StrEnum):
+    """The kinds of incidents. Each value is the description that the docs and the report show."""
 
     TRANSIENT_ERROR = "a timeout, a lost connection or an unavailable node"
     CLOSED_PORT = "a refused connection"
@@ -48,9 +48,9 @@ class Kind(StrEnum):
     STEP_BACK = "a growing property that goes back"
 
 
-class Symptom(NamedTuple):
-    kinds: tuple[Kind, ...]
-    """All kinds that the symptom matches. The first describes it best."""
+class Incident(NamedTuple):
+    kinds: tuple[IncidentKind, ...]
+    """All kinds that the incident matches. The first describes it best."""
     span: Span
     """The time in which its cause may lie."""
     node: str | None = None

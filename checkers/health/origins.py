@@ -1,0 +1,56 @@
+"""Names the bug behind an alarm: where it was raised, and with which error. The name is the same on every node and in every run."""
+
+import re
+
+from sunder.history.alarms import Match
+
+FATAL_SIGNALS = {
+    f"exit status {128 + number}": f"SIG{name}"
+    for number, name in ((4, "ILL"), (5, "TRAP"), (6, "ABRT"), (7, "BUS"), (8, "FPE"), (11, "SEGV"))
+}
+
+ORIGIN_MAX, ERROR_WORDS_MAX = 120, 10
+
+_VARYING = re.compile(r"\"[^\"]*\"|\b\w*\d[\w.:]*")
+"""Matches the parts of a message that differ from run to run: quoted values, numbers, ids and addresses."""
+
+_PREAMBLE = re.compile(
+    r"^.*?(?:panicked at \S+|panic serving \S+|panic:|fatal error:|thread \".*?\"|==ERROR:)"
+)
+"""Matches what the runtimes of Rust, Go, Java and the sanitizers print before an error."""
+
+_VALUES = re.compile(
+    r"""\b[bu]?'[^']*'|(?<!\w)'[^']*'|"[^"]*"|\[.*?\]|\{.*\}|\S*/\S*|\S+:\d+|[\w.-]*\d[\w.-]*"""
+)
+"""Matches the parts of an error that depend on the data or on the build, such as values, paths and line numbers."""
+
+_WORD = re.compile(r"(?:\w+[.$])*(\w+)")
+"""Matches a word, and captures it without its package."""
+
+
+def identify_bug(alarm: Match) -> tuple[str, str]:
+    """Returns `Anomaly.origin` and `Anomaly.error`. An alarm without frames has its message in place of both.
+
+    >>> identify_bug(Match(1, "crash", "panic: no member 8e9e05c5", origin="ring.Own"))
+    ('crash/ring.Own', 'no member')
+    >>> identify_bug(Match(1, "crash", 'panic: no member 8e9e05c5 at 10.0.0.2:80 for "k/a"'))
+    ('crash/panic: no member # at # for #', '')
+    """
+    kind = "crash" if alarm.kind in ("last", "uncaught") else alarm.kind
+    place = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
+    error = (
+        name_error(alarm.text, alarm.origin) if alarm.origin and alarm.signal is None else alarm.signal or ""
+    )
+    return f"{kind}/{place.replace('/', ' ')[:ORIGIN_MAX]}", error
+
+
+def name_error(text: str, origin: str = "") -> str:
+    """Returns the words of an error that are the same whenever it is raised, or "" if they only repeat `origin`.
+
+    >>> name_error("panic: runtime error: index out of range [3] with length 0")
+    'runtime error index out of range with length'
+    >>> name_error('Exception in thread "applier" java.lang.IllegalStateException: gap at 17'), name_error("KeyError: 'x'")
+    ('IllegalStateException gap at', 'KeyError')
+    """
+    words, known = (_WORD.findall(_VALUES.sub(" ", each)) for each in (_PREAMBLE.sub("", text), origin))
+    return "" if known and words[-len(known) :] == known else " ".join(words[:ERROR_WORDS_MAX])

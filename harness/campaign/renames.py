@@ -1,0 +1,115 @@
+"""Follows the names in records and notes of earlier releases to the failures that they meant.
+
+An old name may stand for several failures of today. `lost` also meant a change that a watch has missed, and the name of an
+alarm lacked its error. The failures in the log show which of them was meant.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from msgspec.structs import replace
+
+from sunder.checkers.health.origins import name_error
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import AnyRecord, Closed, Outcome, Reported, SmallRun, Started, Trace
+from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.migrations import find_old_symptom
+
+WATCH = "watch"
+
+
+class _Names:
+    """Today's symptoms of some failures, by their old symptom."""
+
+    def __init__(self, failures: Iterable[Failure]) -> None:
+        self.symptoms = defaultdict[str, set[str]](set)
+        for each in set(failures):
+            self.symptoms[find_old_symptom(each)].add(each.symptom)
+
+    def follow(self, *names: str) -> tuple[str, ...]:
+        """Returns today's names for old symptoms or ids. An id is a symptom, which `+` or `@` may follow."""
+        return tuple(new for name in names for new in self._follow(name))
+
+    def _follow(self, name: str) -> list[str]:
+        for old, symptoms in self.symptoms.items():
+            if name == old or name.startswith((f"{old}+", f"{old}@")):
+                return [each + name.removeprefix(old) for each in sorted(symptoms)]
+        return [name]
+
+
+def follow_records(records: Sequence[AnyRecord]) -> list[AnyRecord]:
+    """Returns the records of a log with today's names."""
+    jobs = {each.run: each for each in records if isinstance(each, Outcome) and each.is_migrated}
+    names = _Names(_list_failures(jobs.values()))
+
+    def follow(record: AnyRecord) -> Iterator[AnyRecord]:
+        match record:
+            case Outcome(blamed=blamed) if blamed:
+                own = _Names(_list_failures([record]))
+                yield replace(record, blamed={new: blamed[old] for old in blamed for new in own.follow(old)})
+            case SmallRun() | Trace():
+                failure = _add_error(record.failure, jobs.get(record.job))
+                more = (
+                    {"base_symptoms": names.follow(*record.base_symptoms)}
+                    if isinstance(record, Trace)
+                    else {}
+                )
+                yield replace(record, failure=failure, **more)
+            case Closed():
+                symptoms = record.symptoms and names.follow(*record.symptoms)
+                yield from (
+                    replace(record, entry=each, symptoms=symptoms) for each in names.follow(record.entry)
+                )
+            case Reported():
+                yield replace(record, entries=names.follow(*record.entries))
+            case _:
+                yield record
+
+    return [new for each in records for new in (follow(each) if each.is_migrated else [each])]
+
+
+def follow_notes(notes: Mapping[str, Note], records: Sequence[AnyRecord]) -> dict[str, Note]:
+    """Returns the notes by today's ids. A note of version 1 covers only the failures that its author has seen."""
+    found = {name: note for name, note in notes.items() if note.version == 2}
+    for name, note in notes.items():
+        if note.version == 1:
+            names = _find_seen(note, records)
+            today = replace(note, symptoms=names.follow(*note.symptoms), version=2)
+            found = dict.fromkeys(names.follow(name), today) | found
+    return found
+
+
+def _find_seen(note: Note, records: Sequence[AnyRecord]) -> _Names:
+    """Returns the failures that the author of an old note has seen, as far as the log or the note shows them."""
+    began = {each.campaign: each.at for each in records if isinstance(each, Started)}
+    jobs = [each for each in records if isinstance(each, Outcome)]
+    until = note.seen_until and note.seen_until.astimezone()
+    earlier = (each for each in jobs if each.is_migrated and not (until and began[each.campaign] > until))
+    seen = _Names(_list_failures(earlier))
+
+    # Where the log has lost these runs, only what the note itself proves is covered.
+    watched = {
+        job.settings.system for job in jobs if WATCH in (*job.proved, *(f.checker for f, _ in job.failures))
+    }
+    lost = [each for each in set(_list_failures(jobs)) if find_old_symptom(each) not in seen.symptoms]
+    errors = {*map(name_error, note.clues)}
+    for each in lost:
+        old = find_old_symptom(each)
+        is_unclear = old.partition("/")[0] == "lost" and each.system in watched
+        is_proved = each.error in errors if each.error else not is_unclear
+        seen.symptoms[old].update([each.symptom] if is_proved else [])
+    return seen
+
+
+def _list_failures(jobs: Iterable[Outcome]) -> Iterator[Failure]:
+    return (failure for job in jobs for failure, _ in job.failures)
+
+
+def _add_error(failure: Failure, job: Outcome | None) -> Failure:
+    """Gives a failure the error that it has in its job, because the records about it are found by its symptom."""
+    own = (
+        each
+        for each in _list_failures([job] if job else [])
+        if find_old_symptom(each) == find_old_symptom(failure)
+    )
+    return replace(failure, error=next(own, failure).error)

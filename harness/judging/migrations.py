@@ -1,0 +1,109 @@
+"""Converts the anomalies and failures of earlier releases, which have no category and no error. All values are plain JSON."""
+
+import re
+from collections.abc import Iterable
+from typing import Any
+
+import msgspec
+
+from sunder.checkers.health.origins import identify_bug, name_error
+from sunder.checkers.kinds import Category
+from sunder.checkers.registry import find_checker
+from sunder.checkers.verdict import Anomaly, Verdict, label
+from sunder.harness.judging.failure import ALARMS, Failure
+from sunder.history.alarms import Match
+
+_LOST = (
+    *("lost", "lost-commit", "vanished", "rolled-back", "clobbered", "clobbered-in-order"),
+    *("too-low", "inconsistent-offset"),
+)
+"""These kinds had the symptom `lost`, whichever checker reported them."""
+
+_HALF_ALIVE = ("deaf", "hung-disk")
+"""A missed failover with one of these origins was stored as an alarm of this kind."""
+
+_ALARM = re.compile(
+    r"[^:]+: .*? (?:exited|logged)(?: at \S+ s| before the run)?(?: \([^()]*?(?P<signal>SIG\w+)?\))?"
+    r"(?:: (?P<quote>.*?)(?: \(\d+ times\)|\. The last fault was on .*)?$)?"
+)
+"""Matches the message of a crash or an alarm."""
+_WHERE = re.compile(r" \((?:[^()]|\([^()]*\))*\)$")
+_NOTICE = re.compile(r"Segmentation fault|Aborted|Bus error|Illegal instruction|Floating point exception")
+
+
+def migrate_failure(failure: dict[str, Any], message: str) -> dict[str, Any]:
+    """Returns a failure in today's form. `message` is that of its anomaly. Raises msgspec.ValidationError if it is damaged."""
+    if "category" in failure:
+        return failure
+    old = msgspec.convert(failure, Failure)
+    if old.checker == ALARMS and old.kind in _HALF_ALIVE:
+        changes = {
+            "checker": "availability",
+            "kind": "no-failover",
+            "origin": old.kind,
+            "category": Category.OUTAGE,
+        }
+    elif old.checker == ALARMS:
+        changes = {"category": Category.ALARM, "error": _read_error(f"{old.kind}/{old.origin}", message)}
+    elif old.checker in ("harness", "unknown"):
+        return failure
+    else:
+        changes = {"category": find_checker(old.checker).find_kind(old.kind).category}
+    return failure | changes
+
+
+def migrate_verdicts(verdicts: Iterable[Verdict]) -> tuple[Verdict, ...]:
+    """Adds the checker, the category and the error to the anomalies that lack them."""
+    errors: dict[str, str] = {}  # `crashes` comes first, and knows the signal
+
+    def add_error(each: Anomaly) -> Anomaly:
+        if not (each.origin and each.category.breaks_node):
+            return each
+        error = errors.setdefault(each.origin, _read_error(each.origin, each.message))
+        return msgspec.structs.replace(each, error=error)
+
+    return tuple(
+        verdict
+        if all(each.checker for each in verdict.anomalies)
+        else msgspec.structs.replace(
+            verdict, anomalies=tuple(map(add_error, label(find_checker(verdict.checker), verdict.anomalies)))
+        )
+        for verdict in verdicts
+    )
+
+
+def migrate_chosen(failure: dict[str, Any], anomalies: Iterable[Anomaly]) -> dict[str, Any]:
+    """Like `migrate_failure`, for the failure that a run with these anomalies stands for."""
+    origin = f"{failure.get('kind')}/{failure.get('origin')}"
+    errors = [
+        {"error": each.error} for each in anomalies if each.origin == origin and "category" not in failure
+    ]
+    return migrate_failure(failure, "") | next(iter(errors), dict[str, str]())
+
+
+def migrate_needs(needs: dict[str, Any], system: str, anomalies: Iterable[Anomaly]) -> dict[str, Any]:
+    """The results of experiments named their anomaly by its message."""
+    for each in anomalies:
+        if each.message == needs.get("anomaly"):
+            return needs | {"failure": msgspec.to_builtins(Failure.of(system, each)), "key": each.key}
+    return needs
+
+
+def find_old_symptom(failure: Failure) -> str:
+    """Returns the symptom under which earlier releases filed this failure."""
+    if failure.origin in _HALF_ALIVE and failure.category is Category.OUTAGE:
+        return Failure(failure.system, ALARMS, failure.origin, Category.ALARM).symptom
+    category = Category.LOSS if failure.kind in _LOST else Category.WRONG_ANSWER
+    return msgspec.structs.replace(failure, category=category, error="").symptom
+
+
+def _read_error(origin: str, message: str) -> str:
+    """Finds the error in the message of a crash or an alarm. `origin` is that of its anomaly."""
+    if (found := _ALARM.match(message)) is None:
+        return ""
+    quote, frames = found["quote"], origin.partition("/")[2]
+    if quote and identify_bug(Match(0, "crash", quote))[0] == f"crash/{frames}":
+        return ""  # it had no stack trace, so its origin is its text
+    if not quote or (found["signal"] and _NOTICE.search(quote)):
+        return found["signal"] or ""
+    return name_error(_WHERE.sub("", quote), frames)
