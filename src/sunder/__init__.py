@@ -30,6 +30,8 @@ if TYPE_CHECKING:
     from sunder.checkers.graphs import session_graph as session_graph
     from sunder.checkers.graphs import version_graph as version_graph
     from sunder.checkers.guarantees import ExpectedExit as ExpectedExit
+    from sunder.checkers.kinds import Category as Category
+    from sunder.checkers.kinds import Kind as Kind
     from sunder.checkers.models import Model as Model
     from sunder.checkers.registry import CHECKERS as CHECKERS
     from sunder.checkers.scope import Scope as Scope
@@ -107,6 +109,7 @@ if "SUNDER_VARIANT" in os.environ:
 PUBLIC = {
     "checkers.graphs": ("dependency_graph", "real_time_graph", "session_graph", "version_graph"),
     "checkers.guarantees": ("ExpectedExit",),
+    "checkers.kinds": ("Category", "Kind"),
     "checkers.models": ("Model",),
     "checkers.registry": ("CHECKERS",),
     "checkers.scope": ("Scope",),
