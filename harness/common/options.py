@@ -8,9 +8,9 @@ import re
 import typing
 from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
-from functools import cache, partial
+from functools import cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, cast, get_args, get_origin
+from typing import Any, Literal, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
@@ -18,53 +18,12 @@ from sunder.harness.common.dates import Date, read_date
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.history.durations import duration_seconds
 
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
-_Data = TypeVar("_Data")
+T = TypeVar("T")
 
 SET = "--set"
 
 METAVAR_MAX = 24
 """The maximum length of a list of possible values in the help. Longer lists are not shown."""
-
-
-class Help(msgspec.Struct, frozen=True):
-    """Describes a setting for users, and limits its values. Put it into the annotation of the setting's field."""
-
-    description: str
-    metavar: str = ""
-    name: str = ""
-    """The name of the command-line option. By default, it is the field's name without its unit."""
-
-    low: float = 0
-    high: float = 1_000_000_000
-    """The lowest and the highest possible number, in the unit of the field."""
-
-    by_file: bool | None = None
-    """Whether a file from somebody else may set this value. By default, such a file may set numbers, switches and words
-    from a list. It may not set other text, which could name a path, a host or code."""
-
-    only_in: Literal["", "simulator", "real nodes"] = ""
-    """Where the setting has an effect. Empty means everywhere."""
-
-    has_flag: bool = True
-    """A setting that few users need has no flag of its own. They write it into a file, or use `--set KEY=VALUE`."""
-
-    form: Form | None = None
-    """How to read and write its values, if that does not follow from the field's type and unit."""
-
-    varies: tuple[Any, ...] = ()
-    """The values from which the seed chooses with the setting `vary`. A value that is listed twice is twice as likely."""
-    is_tuning: bool = False
-    """Whether the setting changes no guarantee, so that shrinking may reset it to its default."""
-    protects_from: tuple[str, ...] = ()
-    """The faults under which it does change a guarantee."""
-
-    def __repr__(self) -> str:
-        return repr(self.description)  # for the signature in `help(sunder.Test)`
-
-
-Rare = partial(Help, has_flag=False)
-"""Describes a setting that few users need."""
 
 
 class Form(msgspec.Struct, frozen=True):
@@ -79,12 +38,44 @@ class Form(msgspec.Struct, frozen=True):
     """Whether each item must be given by itself, because it may contain commas."""
 
 
-class Option(Help, frozen=True, kw_only=True):
+_BY_TYPE = Form(str)
+
+
+class Option(msgspec.Struct, frozen=True, kw_only=True):
     """One setting as users see it: a flag, a key in settings files and an environment variable."""
 
-    field: str
-    form: Form  # pyright: ignore[reportGeneralTypeIssues]  # here it is required
+    description: str
     default: Any
+    field: str = ""
+    metavar: str = ""
+    name: str = ""
+    """The name of the command-line option. By default, it is the field's name without its unit."""
+
+    low: float = 0
+    high: float = 1_000_000_000
+    """The lowest and the highest possible number, in the unit of the field."""
+
+    by_file: bool | None = None
+    """Whether a file from somebody else may set this value. By default, such a file may set numbers, switches, words from
+    a list and repeated texts. It may not set other text, which could name a path, a host or code."""
+
+    only_in: Literal["", "simulator", "real nodes"] = ""
+    """Where the setting has an effect. Empty means everywhere."""
+
+    has_flag: bool = True
+    """A setting that few users need has no flag of its own. They write it into a file, or use `--set KEY=VALUE`."""
+
+    form: Form = _BY_TYPE
+    """How to read and write its values. By default, that follows from the field's type and unit."""
+
+    varies: tuple[Any, ...] = ()
+    """The values from which the seed chooses with the setting `vary`. A value that is listed twice is twice as likely."""
+    is_tuning: bool = False
+    """Whether the setting changes no guarantee, so that shrinking may reset it to its default."""
+    protects_from: tuple[str, ...] = ()
+    """The faults under which it does change a guarantee."""
+    hardship: Any = None
+    """A `Hardship` (core/spec/parameters.py)."""
 
     @property
     def help(self) -> str:
@@ -142,41 +133,50 @@ def _word(value: Any) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
+def declare(default: T, description: str, metavar: str = "", **details: Any) -> T:
+    """Declares a built-in setting as the field of a dataclass. `details` are fields of `Option`."""
+    declared = Option(description=description, default=default, metavar=metavar, **details)
+    return dataclasses.field(default=default, metadata={Option: declared})
+
+
+def declare_rare(default: T, description: str, metavar: str = "", **details: Any) -> T:
+    """Declares a setting that few users need."""
+    return declare(default, description, metavar, has_flag=False, **details)
+
+
 @cache
-def options_of(struct: type[msgspec.Struct]) -> tuple[Option, ...]:
-    """Returns an option for each field of the struct that has a `Help`."""
-    hints = typing.get_type_hints(struct, include_extras=True)
-    found: list[Option] = []
-    for field in msgspec.structs.fields(struct):
-        if get_origin(hints[field.name]) is not Annotated:
-            continue
-        hint, help, *_ = get_args(hints[field.name])
-        form = help.form or UNITS.get(field.name.rpartition("_")[2]) or form_of(hint)
-        described = msgspec.structs.replace(
-            help,
-            name=help.name or without_unit(field.name).replace("_", "-"),
-            metavar=help.metavar or form.metavar,
-            form=form,
-            by_file=_is_harmless(hint) if help.by_file is None else help.by_file,
+def options_of(data: type[Any]) -> tuple[Option, ...]:
+    """Returns the options that a dataclass declares, with all that follows from the names and types of its fields."""
+
+    def complete(each: Option, field: str, hint: Any) -> Option:
+        form = (UNITS.get(field.rpartition("_")[2]) or form_of(hint)) if each.form is _BY_TYPE else each.form
+        by_file = (form.is_repeated or _is_harmless(hint)) if each.by_file is None else each.by_file
+        name, metavar = each.name or without_unit(field).replace("_", "-"), each.metavar or form.metavar
+        return msgspec.structs.replace(
+            each, field=field, name=name, metavar=metavar, form=form, by_file=by_file
         )
-        found.append(Option(**msgspec.structs.asdict(described), field=field.name, default=field.default))
-    return tuple(found)
+
+    hints = _list_types(data)
+    return tuple(complete(f.metadata[Option], f.name, hints[f.name]) for f in dataclasses.fields(data))
 
 
-def as_struct(data: type[_Data]) -> type[_Data]:
-    """Returns a frozen struct with the fields of a dataclass. Its sequences are tuples, so that it has a hash."""
-
-    def freeze(hint: Any) -> Any:
-        bare, *notes = get_args(hint)
-        return Annotated[tuple[*get_args(bare), ...], *notes] if get_origin(bare) is Sequence else hint
-
-    fields = [(each.name, freeze(each.type), each.default) for each in dataclasses.fields(cast("Any", data))]
-    return cast("type[_Data]", msgspec.defstruct(data.__name__, fields, frozen=True, kw_only=True))
+def as_struct(data: type[T]) -> type[T]:
+    """Returns a frozen struct with the fields of a dataclass."""
+    fields = [(name, hint, getattr(data, name)) for name, hint in _list_types(data).items()]
+    return cast("type[T]", msgspec.defstruct(data.__name__, fields, frozen=True, kw_only=True))
 
 
-def struct_of(struct: type[_Struct], chosen: Mapping[str, Any]) -> _Struct:
-    """Returns an instance of a struct that has the chosen values of its options, which are given by key."""
-    return struct(**{o.field: chosen[o.key] for o in options_of(struct) if o.key in chosen})
+def _list_types(data: type[Any]) -> dict[str, Any]:
+    """Sequences become tuples, so that settings have a hash."""
+    hints = typing.get_type_hints(data).items()
+    return {
+        name: tuple[*get_args(hint), ...] if get_origin(hint) is Sequence else hint for name, hint in hints
+    }
+
+
+def struct_of(data: type[T], chosen: Mapping[str, Any]) -> T:
+    """Returns an instance of a dataclass that has the chosen values of its options, which are given by key."""
+    return data(**{o.field: chosen[o.key] for o in options_of(data) if o.key in chosen})
 
 
 def option(
@@ -218,7 +218,6 @@ def option(
         metavar=metavar or form.metavar,
         name=name,
         has_flag=has_flag,
-        field="",
         form=form,
         default=default,
         varies=(default, *varies) if varies else (),

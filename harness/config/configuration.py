@@ -30,7 +30,7 @@ from sunder.harness.config.registry import (
     options_of_system,
     usual_system,
 )
-from sunder.harness.config.settings import ALL, BUILT_IN, Settings
+from sunder.harness.config.settings import ALL, BUILT_IN, Declarations, Settings
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parameters import Parameters
@@ -74,7 +74,9 @@ _ALWAYS_SAVED = frozenset(
     creeping_rot unrestricted runs leave_running containers hold preload rounds file_system""".split()  # noqa: SIM905
 )
 
-GENERAL = {o.key: o for o in sorted(options.options_of(Settings), key=lambda o: hasattr(Parameters, o.field))}
+GENERAL = {
+    o.key: o for o in sorted(options.options_of(Declarations), key=lambda o: hasattr(Parameters, o.field))
+}
 """The settings that every run has, by key. The seed draws them in this order, so the nodes come before the load."""
 
 

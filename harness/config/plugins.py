@@ -37,7 +37,7 @@ from sunder.harness.config.project.database import make_database, read_defaults
 from sunder.harness.config.project.file import ProjectFile, read_project
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE, find_file, is_project_file, is_trusted
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
-from sunder.harness.config.settings import Settings
+from sunder.harness.config.settings import Declarations, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client, describe
@@ -221,7 +221,7 @@ def _check_options(world: type[World]) -> str:
     }
     for name in {*names} - {*own} - general:
         return f"a saved run cannot keep its field {name}: declare it with `sunder.option`, or make it a ClassVar"
-    taken = {each.key for each in options_of(Settings)} | {
+    taken = {each.key for each in options_of(Declarations)} | {
         *Settings.__struct_fields__,
         *OF_COMMANDS,
     }

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import cached_property
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 import msgspec
 
 from sunder.checkers.registry import also_read
-from sunder.harness.common.options import Help, options_of, struct_of
+from sunder.harness.common.options import declare, options_of, struct_of
 from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
@@ -46,23 +47,20 @@ NEEDS: dict[str, tuple[str, ...]] = {
 """The isolation levels at which txdb guarantees what each checker tests."""
 
 
-class TxdbOptions(msgspec.Struct, frozen=True, kw_only=True):
-    isolation: Annotated[Isolation, Help("how txdb isolates its transactions")] = "strict-serializable"
-    guaranteed_isolation: Annotated[
-        Literal["same", Isolation],
-        Help("isolation level that the checkers judge; `same` means the value of `isolation`"),
-    ] = "same"
-    clock_uncertainty_seconds: Annotated[
-        float,
-        Help(
-            "order transactions by clocks with at most this error, as Spanner does; 0 uses no clocks",
-            high=0.3,
-        ),
-    ] = 0.0
-    commit_wait: Annotated[
-        bool,
-        Help("with `clock_uncertainty`: acknowledge a commit only when its timestamp has certainly passed"),
-    ] = True
+@dataclass(frozen=True, kw_only=True)
+class TxdbOptions:
+    isolation: Isolation = declare("strict-serializable", "how txdb isolates its transactions")
+    guaranteed_isolation: Literal["same", Isolation] = declare(
+        "same", "isolation level that the checkers judge; `same` means the value of `isolation`"
+    )
+    clock_uncertainty_seconds: float = declare(
+        0.0,
+        "order transactions by clocks with at most this error, as Spanner does; 0 uses no clocks",
+        high=0.3,
+    )
+    commit_wait: bool = declare(
+        True, "with `clock_uncertainty`: acknowledge a commit only when its timestamp has certainly passed"
+    )
 
 
 REFUSALS: dict[str, ErrorClass] = {

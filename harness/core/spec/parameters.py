@@ -4,7 +4,7 @@ A new setting needs one field in `Parameters`, and the code that reads it from t
 row in the docs and its place in saved runs follow from the field. So does its part in the search:
 
 * With `varies`, the seed chooses among several values if the setting `vary` asks for that (config/variation.py).
-* With a `Hardship`, a share of the runs gets one harsh value.
+* With a `hardship`, a share of the runs gets one harsh value.
 * A campaign avoids a value that it suspects behind a known failure (campaign/workarounds.py).
 * Shrinking resets a setting to its default if it `is_tuning`, or if the seed draws its hardship. If the failure
   disappears then, the setting is one of the bug's conditions (reproduce/conditions.py).
@@ -12,11 +12,11 @@ row in the docs and its place in saved runs follow from the field. So does its p
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
-from typing import Annotated, Any
+from typing import Any
 
 import msgspec
 
-from sunder.harness.common.options import PATTERNS, PHRASES, RATE, Help, Rare
+from sunder.harness.common.options import PATTERNS, PHRASES, RATE, declare, declare_rare, options_of
 from sunder.history import limits
 from sunder.history.history import History
 from sunder.machine.disk.file_systems import DEFAULT_FILE_SYSTEM, FileSystemName
@@ -61,9 +61,6 @@ class Hardship(msgspec.Struct, frozen=True):
     condition: str = ""
     """Its name among the conditions of a bug, if the name of the setting would say the opposite."""
 
-    def __repr__(self) -> str:
-        return "..."  # for the signature in `help(sunder.Test)`
-
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class Parameters:
@@ -71,102 +68,88 @@ class Parameters:
 
     # Faults
 
-    time_seconds: Annotated[
-        float,
-        Help(
-            "how long clients send operations and faults are injected", low=0.001, high=limits.RUN_SECONDS_MAX
-        ),
-    ] = 60.0
+    time_seconds: float = declare(
+        60.0,
+        "how long clients send operations and faults are injected",
+        low=0.001,
+        high=limits.RUN_SECONDS_MAX,
+    )
     """The checks between rounds, and a slow machine, add to this."""
-    recovery_time_seconds: Annotated[
-        float, Help("how long nodes may repair each other before the final reads", low=1, high=86_400)
-    ] = 30.0
-    rounds: Annotated[
-        int,
-        Rare(
-            "divide --time into this many rounds; 1: a classic Jepsen test; 0: a round for most bursts of faults",
-            high=100_000,
-        ),
-    ] = 0
-    dense: Annotated[
-        bool, Help("search as a campaign does: short faults that overlap, and bursts of requests around them")
-    ] = False
-    reseed: Annotated[
-        Sequence[tuple[float, int]],
-        Rare("from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True),
-    ] = ()
-    failpoints: Annotated[
-        Sequence[str],
-        Rare(
-            "a failpoint that `--nemesis failpoint` prefers, such as 'wal.*'; may be repeated",
-            name="failpoint",
-            form=PHRASES,
-            by_file=True,
-        ),
-    ] = ()
-    creeping_rot: Annotated[
-        bool,
-        Rare(
-            "damage the disks of all nodes, one after another, then restart all nodes; needs --nemesis rot,kill"
-        ),
-    ] = False
-    unrestricted: Annotated[
-        bool,
-        Rare(
-            "allow faults to destroy every copy of a write; lost writes are then counted, but do not affect the verdict"
-        ),
-    ] = False
+    recovery_time_seconds: float = declare(
+        30.0, "how long nodes may repair each other before the final reads", low=1, high=86_400
+    )
+    rounds: int = declare_rare(
+        0,
+        "divide --time into this many rounds; 1: a classic Jepsen test; 0: a round for most bursts of faults",
+        high=100_000,
+    )
+    dense: bool = declare(
+        False, "search as a campaign does: short faults that overlap, and bursts of requests around them"
+    )
+    reseed: Sequence[tuple[float, int]] = declare_rare(
+        (), "from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True
+    )
+    failpoints: Sequence[str] = declare_rare(
+        (),
+        "a failpoint that `--nemesis failpoint` prefers, such as 'wal.*'; may be repeated",
+        name="failpoint",
+        form=PHRASES,
+    )
+    creeping_rot: bool = declare_rare(
+        False,
+        "damage the disks of all nodes, one after another, then restart all nodes; needs --nemesis rot,kill",
+    )
+    unrestricted: bool = declare_rare(
+        False,
+        "allow faults to destroy every copy of a write; lost writes are then counted, but do not affect the verdict",
+    )
 
     # Load
 
-    concurrency: Annotated[
-        int, Help("number of clients", low=1, high=limits.CLIENTS_MAX, varies=(5, 15, 15, 15, 30, 30))
-    ] = 10
-    keys: Annotated[int, Help("number of keys", low=1, high=10_000_000, varies=(2, 3, 3, 10, 10, 10, 30))] = (
-        10
+    concurrency: int = declare(
+        10, "number of clients", low=1, high=limits.CLIENTS_MAX, varies=(5, 15, 15, 15, 30, 30)
     )
-    rate: Annotated[
-        float,
-        Help(
-            "operations per second, over all clients; max: no pauses",
-            form=RATE,
-            low=0.001,
-            high=1e6,
-            varies=(100.0, 100.0, 300.0),
-        ),
-    ] = 100.0
+    keys: int = declare(10, "number of keys", low=1, high=10_000_000, varies=(2, 3, 3, 10, 10, 10, 30))
+    rate: float = declare(
+        100.0,
+        "operations per second, over all clients; max: no pauses",
+        form=RATE,
+        low=0.001,
+        high=1e6,
+        varies=(100.0, 100.0, 300.0),
+    )
     """`max` is `math.inf`."""
-    hold_seconds: Annotated[
-        float, Rare("maximum time for which clients hold a lock, or keep a transaction open", high=3600)
-    ] = 0.0
-    preload_mb: Annotated[
-        int, Rare("amount of data to write to the database before the test, such as 2GB", high=1_000_000)
-    ] = 0
+    hold_seconds: float = declare_rare(
+        0.0, "maximum time for which clients hold a lock, or keep a transaction open", high=3600
+    )
+    preload_mb: int = declare_rare(
+        0, "amount of data to write to the database before the test, such as 2GB", high=1_000_000
+    )
 
     # Hardships. Many databases fail under one of them, which must not end all runs.
 
-    jitter: Annotated[
-        bool,
-        Rare("sim, lockstep: some messages are late and some syncs are slow, but far below the timeouts"),
-        Hardship(
+    jitter: bool = declare_rare(
+        False,
+        "sim, lockstep: some messages are late and some syncs are slow, but far below the timeouts",
+        hardship=Hardship(
             "jitter", True, one_in=2, applies=lambda test: test.world.deterministic, purpose=JITTER_DRAWS
         ),
-    ] = False
-    large_values: Annotated[
-        bool,
-        Rare("write some values as long text, up to a size that the database accepts"),
-        Hardship(
+    )
+    large_values: bool = declare_rare(
+        False,
+        "write some values as long text, up to a size that the database accepts",
+        hardship=Hardship(
             "large values",
             True,
             one_in=5,
             applies=lambda test: not test.schedule or test.schedule.value_bytes_max != 0,
             goal=Goal("large values", lambda history: bool(read_value_limit(history))),
         ),
-    ] = False
-    crashed_start: Annotated[
-        bool,
-        Rare("lockstep: crash a node in its very first start"),
-        Hardship(
+    )
+    crashed_start: bool = declare_rare(
+        False,
+        "lockstep: crash a node in its very first start",
+        hardship=Hardship(
             "a crashed start",
             True,
             one_in=5,
@@ -177,11 +160,11 @@ class Parameters:
                 lambda history: any(op.type == "ok" for op in history.first_crashes),
             ),
         ),
-    ] = False
-    synced_start: Annotated[
-        bool,
-        Rare("real nodes: sync the disks once after the cluster has formed, as most runs do"),
-        Hardship(
+    )
+    synced_start: bool = declare_rare(
+        True,
+        "real nodes: sync the disks once after the cluster has formed, as most runs do",
+        hardship=Hardship(
             "an unsynced start",
             False,
             one_in=5,
@@ -191,94 +174,68 @@ class Parameters:
             purpose="unsynced",
             condition="unsynced_start",
         ),
-    ] = True
-    file_system: Annotated[
-        FileSystemName,
-        Rare("real nodes: what a power loss may destroy; linux: whatever ext4, XFS or btrfs can lose"),
-        Hardship(
+    )
+    file_system: FileSystemName = declare_rare(
+        DEFAULT_FILE_SYSTEM,
+        "real nodes: what a power loss may destroy; linux: whatever ext4, XFS or btrfs can lose",
+        hardship=Hardship(
             "file systems harsher than ext4",
             DEFAULT_FILE_SYSTEM,
             applies=lambda test: test.uses_file_system,
             workaround=Workaround("ext4", rank=3),
         ),
-    ] = DEFAULT_FILE_SYSTEM
+    )
     """`ext4` is kinder than `linux`, and `posix` is harsher."""
-    replace_broken_nodes: Annotated[
-        bool,
-        Rare("real nodes: replace a node that does not start after a round, and go on"),
-        Hardship(
+    replace_broken_nodes: bool = declare_rare(
+        False,
+        "real nodes: replace a node that does not start after a round, and go on",
+        hardship=Hardship(
             "broken nodes",
             False,
             applies=lambda test: test.can_replace_nodes,
             workaround=Workaround(True, rank=4, is_for_crashes=True),
         ),
-    ] = False
+    )
     """A run that has replaced a node cannot be valid."""
 
     # The verdict
 
-    outage_max_seconds: Annotated[
-        float | None,
-        Help("fail if a fault leaves all clients without service for longer than this", low=0.001),
-    ] = None
-    convergence_max_seconds: Annotated[
-        float | None,
-        Help("fail if the replicas need longer than this to agree after a heal", low=0.001, high=86_400),
-    ] = None
-    memory_max_mb: Annotated[int | None, Rare("fail if a node uses more memory, such as 500MB", low=1)] = None
-    disk_max_mb: Annotated[
-        int | None, Rare("fail if a node's data directory takes more space, such as 2GB", low=1)
-    ] = None
-    files_max: Annotated[int | None, Rare("fail if a node has more open files and sockets", low=1)] = None
-    latency_max_seconds: Annotated[
-        float | None,
-        Rare(
-            "fail if more than 1 % of a node's operations take longer, or get no answer",
-            low=0.00001,
-            high=240,
-        ),
-    ] = None
-    waive: Annotated[
-        Sequence[str],
-        Help(
-            "obligations that shall not count, such as fault:clock (see `sunder docs verdicts`)", by_file=True
-        ),
-    ] = ()
-    fail_fast: Annotated[bool, Help("stop at the first anomaly; docker: keep the nodes as they are then")] = (
-        False
+    outage_max_seconds: float | None = declare(
+        None, "fail if a fault leaves all clients without service for longer than this", low=0.001
     )
-    go_on_after: Annotated[
-        Sequence[str],
-        Rare(
-            "a fingerprint at which `--fail-fast` does not stop a short run; may be repeated",
-            form=PHRASES,
-            by_file=True,
-        ),
-    ] = ()
-    alarm_lines: Annotated[
-        Sequence[str],
-        Rare(
-            "a log line that fails the test; may be repeated", name="alarm-line", form=PATTERNS, by_file=True
-        ),
-    ] = ()
-    known_lines: Annotated[
-        Sequence[str],
-        Rare(
-            "an alarm in a log that shall not count; may be repeated",
-            name="known-line",
-            form=PATTERNS,
-            by_file=True,
-        ),
-    ] = ()
-    known_errors: Annotated[
-        Sequence[str],
-        Rare(
-            "words of an error that clients may get without a fault; may be repeated",
-            name="known-error",
-            form=PHRASES,
-            by_file=True,
-        ),
-    ] = ()
+    convergence_max_seconds: float | None = declare(
+        None, "fail if the replicas need longer than this to agree after a heal", low=0.001, high=86_400
+    )
+    memory_max_mb: int | None = declare_rare(None, "fail if a node uses more memory, such as 500MB", low=1)
+    disk_max_mb: int | None = declare_rare(
+        None, "fail if a node's data directory takes more space, such as 2GB", low=1
+    )
+    files_max: int | None = declare_rare(None, "fail if a node has more open files and sockets", low=1)
+    latency_max_seconds: float | None = declare_rare(
+        None,
+        "fail if more than 1 % of a node's operations take longer, or get no answer",
+        low=0.00001,
+        high=240,
+    )
+    waive: Sequence[str] = declare(
+        (), "obligations that shall not count, such as fault:clock (see `sunder docs verdicts`)", by_file=True
+    )
+    fail_fast: bool = declare(False, "stop at the first anomaly; docker: keep the nodes as they are then")
+    go_on_after: Sequence[str] = declare_rare(
+        (), "a fingerprint at which `--fail-fast` does not stop a short run; may be repeated", form=PHRASES
+    )
+    alarm_lines: Sequence[str] = declare_rare(
+        (), "a log line that fails the test; may be repeated", name="alarm-line", form=PATTERNS
+    )
+    known_lines: Sequence[str] = declare_rare(
+        (), "an alarm in a log that shall not count; may be repeated", name="known-line", form=PATTERNS
+    )
+    known_errors: Sequence[str] = declare_rare(
+        (),
+        "words of an error that clients may get without a fault; may be repeated",
+        name="known-error",
+        form=PHRASES,
+    )
 
 
 def get_parameters(source: object) -> dict[str, Any]:
@@ -287,10 +244,7 @@ def get_parameters(source: object) -> dict[str, Any]:
     return {name: (*value,) if isinstance(value, list) else value for name, value in values}
 
 
-HARDSHIPS = {
-    field.name: each
-    for field in fields(Parameters)
-    for each in getattr(field.type, "__metadata__", ())
-    if isinstance(each, Hardship)
+HARDSHIPS: dict[str, Hardship] = {
+    each.field: each.hardship for each in options_of(Parameters) if each.hardship
 }
 """By the name of the setting's field."""

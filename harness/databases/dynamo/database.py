@@ -293,9 +293,7 @@ class Dynamo(Database, Simulated):
     def config(self, node: str, peers: dict[str, str]) -> Config:
         """Returns one node's configuration. `peers` has the address of every node."""
         o = self.settings
-        fields: dict[str, Any] = {
-            field: getattr(o, field) for field in o.__struct_fields__ if field in Config.__struct_fields__
-        }
+        fields = {name: value for name, value in vars(o).items() if name in Config.__struct_fields__}
         if o.bucket_properties or self.constants.get(rare_branches.OWN_BUCKET):
             fields.setdefault("ttl_seconds", 0)
             own = Bucket(**{field: v for field, v in fields.items() if field in Bucket.__struct_fields__})

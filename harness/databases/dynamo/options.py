@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Literal
 
-import msgspec
-
-from sunder.harness.common.options import Help
+from sunder.harness.common.options import declare
 from sunder.harness.core.spec.test import Test
 from sunder.history import plural
 from sunder.nemeses.fault import DESTRUCTIVE
@@ -17,48 +16,45 @@ Mode = Literal["siblings", "lww"]
 ReadRepair = Literal["blocking", "async", "off"]
 
 
-class DynamoOptions(msgspec.Struct, frozen=True, kw_only=True):
-    n: Annotated[int, Help("replicas of each key", low=1)] = 3
-    r: Annotated[int, Help("nodes that must answer a read", low=1)] = 2
-    w: Annotated[int, Help("nodes that must acknowledge a write", low=1)] = 2
-    pr: Annotated[int, Help("primary replicas that must answer a read")] = 0
-    pw: Annotated[int, Help("primary replicas that must acknowledge a write")] = 0
-    mode: Annotated[Mode, Help("concurrent writes: siblings (keep all) or lww (the last writer wins)")] = (
-        "siblings"
+@dataclass(frozen=True, kw_only=True)
+class DynamoOptions:
+    n: int = declare(3, "replicas of each key", low=1)
+    r: int = declare(2, "nodes that must answer a read", low=1)
+    w: int = declare(2, "nodes that must acknowledge a write", low=1)
+    pr: int = declare(0, "primary replicas that must answer a read")
+    pw: int = declare(0, "primary replicas that must acknowledge a write")
+    mode: Mode = declare("siblings", "concurrent writes: siblings (keep all) or lww (the last writer wins)")
+    sloppy: bool = declare(True, "fallback nodes answer for primary replicas that are down")
+    hinted_handoff: bool = declare(
+        True, "fallback nodes keep writes for primary replicas that are down, and deliver them later"
     )
-    sloppy: Annotated[bool, Help("fallback nodes answer for primary replicas that are down")] = True
-    hinted_handoff: Annotated[
-        bool, Help("fallback nodes keep writes for primary replicas that are down, and deliver them later")
-    ] = True
-    read_repair: Annotated[
-        ReadRepair, Help("repair after a read: blocking, async (in the background) or off")
-    ] = "blocking"
-    anti_entropy: Annotated[bool, Help("primary replicas compare hash trees and repair differences")] = True
-    anti_entropy_interval_seconds: Annotated[float, Help("time between two comparisons", low=0.001)] = 2.0
-    anti_entropy_rebuild_seconds: Annotated[
-        float, Help("time between checks of the whole disk for damaged data", low=0.001)
-    ] = 3_600.0
-    mixed_hashes: Annotated[
-        bool, Help("every second node uses another version of the hash trees, as during an upgrade")
-    ] = False
-    reap_after_seconds: Annotated[float, Help("age at which tombstones are removed", low=0.1)] = 3_600.0
-    value_bytes: Annotated[int, Help("pad written values to this many bytes", high=1 << 20)] = 0
-    log_segment_bytes: Annotated[int, Help("size at which a node starts a new log file", low=512)] = 65_536
-    returnbody: Annotated[bool, Help("writes return the key's values")] = True
-    bucket_properties: Annotated[
-        bool, Help("set mode and quorums only for the bucket of the test; other buckets get different values")
-    ] = False
-    upgrade_to: Annotated[
-        str | None,
-        Help(
-            "checkout of the version that the fault rolling-upgrade installs",
-            "DIRECTORY",
-            only_in="real nodes",
-        ),
-    ] = None
-    draw_constants: Annotated[
-        bool, Help("each seed changes internal constants (see `sunder docs rare-branches`)")
-    ] = True
+    read_repair: ReadRepair = declare(
+        "blocking", "repair after a read: blocking, async (in the background) or off"
+    )
+    anti_entropy: bool = declare(True, "primary replicas compare hash trees and repair differences")
+    anti_entropy_interval_seconds: float = declare(2.0, "time between two comparisons", low=0.001)
+    anti_entropy_rebuild_seconds: float = declare(
+        3_600.0, "time between checks of the whole disk for damaged data", low=0.001
+    )
+    mixed_hashes: bool = declare(
+        False, "every second node uses another version of the hash trees, as during an upgrade"
+    )
+    reap_after_seconds: float = declare(3_600.0, "age at which tombstones are removed", low=0.1)
+    value_bytes: int = declare(0, "pad written values to this many bytes", high=1 << 20)
+    log_segment_bytes: int = declare(65_536, "size at which a node starts a new log file", low=512)
+    returnbody: bool = declare(True, "writes return the key's values")
+    bucket_properties: bool = declare(
+        False, "set mode and quorums only for the bucket of the test; other buckets get different values"
+    )
+    upgrade_to: str | None = declare(
+        None,
+        "checkout of the version that the fault rolling-upgrade installs",
+        "DIRECTORY",
+        only_in="real nodes",
+    )
+    draw_constants: bool = declare(
+        True, "each seed changes internal constants (see `sunder docs rare-branches`)"
+    )
 
     def copies_min(self, test: Test) -> int:
         """Returns the minimum number of nodes that store an acknowledged write."""
