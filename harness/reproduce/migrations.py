@@ -12,13 +12,15 @@ _BRANCHES_MAX = 1_000
 
 def migrate_attempt(attempt: dict[str, Any]) -> dict[str, Any]:
     """Returns an attempt in today's form, as plain JSON. Raises msgspec.ValidationError if it is damaged."""
-    if "id" in attempt:
-        return attempt
-    attempt_id = _unpack_id(msgspec.convert(attempt.get("number"), int))
+    if "id" not in attempt:
+        attempt_id = _unpack_id(msgspec.convert(attempt.get("number"), int))
+        attempt = attempt | {"id": msgspec.to_builtins(attempt_id)}
     failures = msgspec.convert(attempt.get("failures", []), list[dict[str, Any]])
+    if all("category" in each for each in failures):
+        return attempt
     messages = attempt.get("messages") or [attempt.get("message", "")] * len(failures)
     failures = [*map(migrate_failure, failures, msgspec.convert(messages, list[str]))]
-    return attempt | {"id": msgspec.to_builtins(attempt_id), "failures": failures, "messages": messages}
+    return attempt | {"failures": failures, "messages": messages}
 
 
 def _unpack_id(number: int) -> AttemptId:

@@ -4,10 +4,12 @@ from collections.abc import Iterator
 from itertools import product
 from typing import Any
 
+import msgspec
 import pytest
 from failures import make_anomaly, make_failure
 from msgspec.structs import replace
 
+from sunder.checkers.kinds import Category
 from sunder.checkers.obligations import Obligation, Status, checker_of
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.objects import make_test
@@ -24,7 +26,7 @@ from sunder.harness.reproduce.attempt_ids import (
     Variation,
     list_new_runs,
 )
-from sunder.harness.reproduce.attempts import START_ATTEMPTS, Attempt, Maker, Original, Repeat
+from sunder.harness.reproduce.attempts import START_ATTEMPTS, Attempt, Maker, Original, Repeat, decode_attempt
 from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -300,3 +302,11 @@ def test_an_attempt_has_time_for_its_run_and_a_control_with_their_recovery() -> 
         ).seconds_max
 
     assert allow(10, 3) == 26 + START_ATTEMPTS * find_world("docker").attempt_seconds
+
+
+@pytest.mark.parametrize("name", [{"number": 0}, {"id": msgspec.to_builtins(ORIGINAL)}])
+def test_the_failure_that_an_older_commit_answers_gets_its_category(name: dict[str, object]) -> None:
+    """Otherwise that commit would seem good, and the search would blame a later one."""
+    failure = {"system": "dynamo", "checker": "lost_writes", "kind": "clobbered"}
+    attempt = decode_attempt({**name, "outcome": "failed", "failures": [failure]})
+    assert [each.category for each in attempt.failures] == [Category.LOSS]
