@@ -6,6 +6,7 @@ from typing import Any
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.judging.migrations import migrate_failure
+from sunder.history.op import BUILT_IN
 
 _MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
 
@@ -44,8 +45,10 @@ def _convert_tallies(record: dict[str, Any]) -> None:
     if tally := record.pop("tally", None):
         record |= _convert_counts(tally, is_judged=record.get("verdict") == Valid.VALID)
         record["catchups"] = _list_catchups(tally)
-    for totals in record.get("figures", {}).values():
-        tally = totals.pop("tally", {})
+        record["compared_answers"] = _has_compared_answers(record, record["settings"].get("system", BUILT_IN))
+    for system, totals in record.get("figures", {}).items():
+        if tally := totals.pop("tally", {}):
+            totals["compared_answers"] = _has_compared_answers(totals, system)
         totals.update(_convert_counts(tally, is_judged=False))
         if catchups := _list_catchups(tally):
             times = [each for each in catchups if each is not None] or [0]
@@ -55,6 +58,11 @@ def _convert_tallies(record: dict[str, Any]) -> None:
                 "longest_seconds": max(times),
                 "never": catchups.count(None),
             }
+
+
+def _has_compared_answers(figures: dict[str, Any], system: str) -> bool:
+    """Releases with tallies observed only the replicas of the built-in store."""
+    return bool(figures.get("convergence")) and system != BUILT_IN
 
 
 def _convert_counts(tally: dict[str, int], *, is_judged: bool) -> dict[str, Any]:

@@ -169,7 +169,7 @@ def _transfer(value: Any) -> Any:
 
 def _balances(value: Any) -> Any:
     if isinstance(value, list):
-        # Older tests list the balances of all accounts in order.
+        # Some of Jepsen's tests list the balances of all accounts in order.
         value = dict(enumerate(cast("list[Any]", value)))
     if not isinstance(value, dict | None):
         raise _wrong("a read of a bank returns the balance of each account", value)

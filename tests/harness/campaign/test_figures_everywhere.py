@@ -148,3 +148,11 @@ def test_an_old_job_keeps_the_times_of_its_members():
         "tally": {"members within 0.5 s": 2, "members without agreement": 1}
     }
     assert msgspec.convert(migrate_record(old), Outcome).catchups == (0.5, 0.5, None)
+
+
+@pytest.mark.parametrize(("system", "expected"), [("dynamo", False), ("redis", True)])
+def test_an_old_convergence_time_comes_from_answers_unless_it_is_of_the_built_in_store(system, expected):
+    tally = {"acknowledged writes": 9}
+    job = migrate_record({"settings": {"system": system}, "convergence": [True, 0.5], "tally": tally})
+    report = migrate_record({"figures": {system: {"convergence": {"rounds": 1}, "tally": tally}}})
+    assert job["compared_answers"] is report["figures"][system]["compared_answers"] is expected
