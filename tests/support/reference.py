@@ -168,11 +168,6 @@ def rewritten(text: str) -> str:
     return _MARKED.sub(update, text)
 
 
-def remove_generated(text: str) -> str:
-    """Returns the page without the tables that this script writes."""
-    return _MARKED.sub(lambda found: "" if _is_generated(found) else found[0], text)
-
-
 def pages() -> list[Path]:
     """Returns the pages with generated tables."""
     return [TOP / "docs" / name for name in PAGES]

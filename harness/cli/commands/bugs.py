@@ -49,7 +49,7 @@ def bugs(
 
     \b
         sunder bugs
-        sunder bugs lost/kv+power-loss --assign bea --known-until 2027-01-31
+        sunder bugs lost/kv+power-loss --assign NAME --known-until 2027-01-31
         sunder bugs nightly.yaml
     """
     until = day_of(known_until) if known_until is not None else None
