@@ -15,9 +15,9 @@ _VARYING = re.compile(r"\"[^\"]*\"|\b\w*\d[\w.:]*")
 """Matches the parts of a message that differ from run to run: quoted values, numbers, ids and addresses."""
 
 _PREAMBLE = re.compile(
-    r"^.*?(?:panicked at \S+|panic serving \S+|panic:|fatal error:|thread \".*?\"|==ERROR:)"
+    r"^.*?(?:panicked at \S+|panic serving \S+|panic:|fatal error:|thread \".*?\"|==ERROR:|: (?=Assertion `))"
 )
-"""Matches what the runtimes of Rust, Go, Java and the sanitizers print before an error."""
+"""Matches what the runtimes of Rust, Go, Java, C and the sanitizers print before an error."""
 
 _VALUES = re.compile(
     r"""\b[bu]?'[^']*'|(?<!\w)'[^']*'|"[^"]*"|\[.*?\]|\{.*\}|\S*/\S*|\S+:\d+|[\w.-]*\d[\w.-]*"""

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.scope import Scope
 from sunder.checkers.transactions import transaction
@@ -40,7 +41,7 @@ class Causal(Checker):
     needs_final_reads = False
     spans_keys = True
     first_anomaly = "by-prefix"
-    rank = Transactions.rank
+    rank = (Kind("siblings", "Several values"), Kind("phantom", "Phantom value"), *Transactions.rank)
     sorts_anomalies = True
 
     def check(self, history: History) -> Verdict:

@@ -88,11 +88,12 @@ def _find_seen(note: Note, records: Sequence[AnyRecord]) -> _Names:
     seen = _Names(_list_failures(earlier))
 
     # Where the log has lost these runs, only what the note itself proves is covered.
-    watched = {
-        job.settings.system for job in jobs if WATCH in (*job.proved, *(f.checker for f, _ in job.failures))
-    }
+    planned = (own for each in records if isinstance(each, Started) for own in each.configurations.values())
+    watched = {each.system for each in planned if WATCH in each.workload}
+    watched |= {job.settings.system for job in jobs if WATCH in job.proved}
+    watched |= {each.system for each in _list_failures(jobs) if each.checker == WATCH}
     lost = [each for each in set(_list_failures(jobs)) if find_old_symptom(each) not in seen.symptoms]
-    errors = {*map(name_error, note.clues)}
+    errors = {name_error(each.replace("#", "0")) for each in note.clues}  # a template has # for each number
     for each in lost:
         old = find_old_symptom(each)
         is_unclear = old.partition("/")[0] == "lost" and each.system in watched

@@ -6,15 +6,18 @@ import pytest
 from failures import make_anomaly
 from msgspec.structs import replace
 
+from sunder.checkers.kinds import Category
 from sunder.checkers.running import run_checker
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.core.logs.alarms import scan
 from sunder.harness.core.spec.running_world import Output
 from sunder.harness.judging.failure import list_failures
+from sunder.harness.judging.migrations import migrate_verdicts
 from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.results.report.page import render
 from sunder.history.alarms import (
+    ENDLESS_LOOP,
     LEFT_CLUSTER,
     LOOPED,
     MANAGED,
@@ -26,6 +29,7 @@ from sunder.history.alarms import (
     VANISHED,
     Child,
     Exit,
+    Frame,
     Match,
     Processes,
 )
@@ -582,3 +586,35 @@ def test_a_crash_gives_a_line_as_its_reason_only_if_that_is_an_alarm_or_has_fram
 ) -> None:
     [crash] = run_checker("crashes", run([ended(3)], [line])).anomalies
     assert crash.message == f"Crash: n1 exited at 3.000 s (exit status 2){said}"
+
+
+def test_two_panics_in_one_function_are_two_failures() -> None:
+    said = [
+        logged(3, "panic: nil map", origin="db.Apply"),
+        logged(13, "panic: bad term 7", origin="db.Apply"),
+    ]
+    history = run([ended(3), ended(13)], said)
+    found = [each.fingerprint for each in list_failures("db", judge(history).checks)]
+    assert found == ["logs/crash/db.Apply/nil map/db", "logs/crash/db.Apply/bad term/db"]
+
+
+STACK = (Frame("apply", "db.c:7"),)
+
+
+@pytest.mark.parametrize(
+    ("exit", "said"),
+    [
+        (ended(3), [logged(3, "panic: index out of range (len 3): [5]", origin="main.(*Log).At")]),
+        (ended(3), [logged(3, "panic: no member 8e9e (log.c:12)")]),
+        (ended(3), [logged(3, "KeyError: 'k'", "last", "apply")]),
+        (ended(3), [logged(3, "not true: the term grows", "assertion", "the term grows")]),
+        (replace(ended(3, 139), stack=STACK), []),
+        (replace(ended(3, 136), stack=STACK), [logged(3, "Floating point exception (core dumped)")]),
+        (replace(ended(3, 137), stack=STACK, how=ENDLESS_LOOP), []),
+    ],
+)
+def test_a_result_without_categories_and_errors_gets_todays(exit: Exit, said: list[Match]) -> None:
+    today = [each for each in judge(run([exit], said)).checks if each.fails]
+    bare = {"checker": "", "category": Category.WRONG_ANSWER, "error": ""}
+    old = [replace(v, anomalies=tuple(replace(each, **bare) for each in v.anomalies)) for v in today]
+    assert [*migrate_verdicts(old)] == today != []
