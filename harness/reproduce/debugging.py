@@ -200,5 +200,5 @@ def compare(source: Input, result: Result) -> bool:
         "the replay has gone another way, so you may have seen another state: see what `sunder replay` says"
     )
     if source.history and (difference := find_first_difference(source.history, result.history)):
-        screen.note(f"the first difference: {printable(difference)}")
+        screen.note(f"the first difference: {difference}")
     return False

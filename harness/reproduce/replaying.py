@@ -29,7 +29,6 @@ from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
 from sunder.harness.results.running import Watch, run_in_folder
-from sunder.history.limits import printable
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.schedule import Schedule
 
@@ -113,9 +112,7 @@ def _try_nearby(runner: Runner) -> Iterator[Result]:
     if not source.list_failures() or result.verdict in (Valid.INVALID, Valid.HARNESS_ERROR):
         return
     if source.history and (difference := find_first_difference(source.history, result.history)):
-        screen.note(
-            f"the first difference: {printable(difference)}. `sunder debug` shows a node in a debugger"
-        )
+        screen.note(f"the first difference: {difference}. `sunder debug` shows a node in a debugger")
     for number in range(1, 1 + NEARBY_SEEDS):
         screen.note(
             f"the failure has not appeared, so sunder tries a nearby seed ({number} of {NEARBY_SEEDS})"

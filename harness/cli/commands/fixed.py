@@ -44,7 +44,6 @@ from sunder.harness.reproduce.old_failures import Other, Others
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
 from sunder.history import plural
-from sunder.history.limits import printable
 
 ANSWERS = {
     "fixed": ("green", exits.VALID),
@@ -227,7 +226,7 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
         runs = {"before": _describe(old), "after": _describe(new), "variations": varied}
         screen.json(said | {"failure": asked.fingerprint, "others": others} | runs)
         return
-    screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {printable(answer.reason)}")
+    screen.prose(f"{screen.paint(answer.word.upper(), ANSWERS[answer.word][0])}  {answer.reason}")
     screen.prose(f"asked    {asked}")
     if red := comparison.find_failure():
         screen.prose(f"seen     on {comparison.new.name}, in {red.id}")
@@ -244,7 +243,7 @@ def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
     if answer.word == "fixed" and any(each.after and not each.is_ignored for each in others):
         screen.prose(f"note     {REMAINING}")
     if answer.step:
-        screen.out(f"next     {printable(answer.step)}")
+        screen.out(f"next     {answer.step}")
 
 
 def _print_other(other: Other) -> None:
