@@ -43,7 +43,7 @@ def add_night(records, *failures):
     night = [replace(started, at=started.at + timedelta(days=1))]
     for seed, each in enumerate(failures):
         settings = replace(job.settings, seed=seed)
-        night.append(replace(job, run=f"new/{seed}", settings=settings, failures=((each, ""),)))
+        night.append(replace(job, run=f"new/{seed}", settings=settings, failures=((each, ""),), lines={}))
     return [replace(each, campaign=2, is_migrated=False) for each in night]
 
 
