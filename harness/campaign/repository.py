@@ -9,6 +9,7 @@ import os
 import re
 import shutil
 import subprocess
+import time
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -33,6 +34,9 @@ from sunder.history.op import OWN_SYSTEMS
 
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
 """The errors of `Checkout.at`."""
+
+FILE_CLOCK_LAG_S = 0.02
+"""The kernel takes the times of files from a coarse clock, which lags by at most this much."""
 
 
 class Repository(msgspec.Struct, frozen=True, kw_only=True):
@@ -183,7 +187,7 @@ class Checkout:
         Raises one of UNUSABLE if the changes to take out conflict with later ones, if the build fails, or if the commit
         is missing, for example because the clone is shallow.
         """
-        lent: list[Path] = []
+        lent, written = list[Path](), 0.0
         try:
             self._check_out(commit, without)
             # A commit may be older than the test. It then gets the files of the test as they are today.
@@ -191,6 +195,7 @@ class Checkout:
                 (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(self.repository.root / name, self.copy / name)
                 lent.append(self.copy / name)
+            written = time.time()
             # The commit may lack the working directory.
             Path(self.locate(".")).mkdir(parents=True, exist_ok=True)
             self.has_built = True
@@ -204,6 +209,8 @@ class Checkout:
                 stamp=uuid4().hex,
             )
         finally:
+            # Python would keep the bytecode of a file that the next commit rewrites in the same second, with the same size.
+            time.sleep(max(0, int(written) + 1 + FILE_CLOCK_LAG_S - time.time()))
             for path in lent:
                 path.unlink(missing_ok=True)
             self.git("reset", "--quiet", "--hard")
