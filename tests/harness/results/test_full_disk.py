@@ -123,12 +123,12 @@ def test_a_planted_bug_without_space_for_its_copy_of_the_store_is_reported_in_on
 def test_a_history_that_outgrows_the_disk_is_judged_completely(tmp_path: Path) -> None:
     settings = resolve({"workload": "register", "time": "14s", "seed": 5, "nemesis": "kill"})
     whole = run_settings(settings)
-    with file_limit(40_000):
+    with file_limit(50_000):
         cut = run_settings(settings, folder=tmp_path)
         recording = Recording(tmp_path, settings)
         recording.save(cut)
     assert "is incomplete (File too large)" in " ".join(recording.problems)
-    assert (tmp_path / run_files.HISTORY).stat().st_size == 40_000
+    assert (tmp_path / run_files.HISTORY).stat().st_size == 50_000
     assert cut.recorded.journal == whole.recorded.journal
     assert (cut.verdict, cut.message) == (whole.verdict, whole.message)
     saved = run_folder.read_run(tmp_path).result
