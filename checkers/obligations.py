@@ -254,17 +254,16 @@ def _mark_if_judged(verdict: Verdict, found: Sequence[Obligation], *, failed: bo
 def _importance(verdict: Verdict) -> tuple[bool, ...]:
     """The sort key for verdicts: crashes and alarms come first, because other anomalies are often their consequences.
 
-    Lost data comes next, and then replicas that differ, because both last longer than a wrong answer. Among the
-    rest, anomalies on the workload's keys come before those on keys that sunder added.
+    Lost data comes next, and then lost copies and members that differ, because these last longer than a wrong answer.
+    `convergence` is no such cause: most bugs of a store without a leader fail it too. Among the rest, anomalies on the
+    workload's keys come before those on keys that sunder added.
     """
     worst = verdict.anomalies[0] if verdict.fails and verdict.anomalies else None
     category = worst and worst.category
     return (
         verdict.checker != HARNESS,
-        *(
-            category is not each
-            for each in (Category.CRASH, Category.ALARM, Category.LOSS, Category.DIVERGENCE)
-        ),
+        *(category is not each for each in (Category.CRASH, Category.ALARM, Category.LOSS)),
+        category is not Category.DIVERGENCE or verdict.checker == "convergence",
         worst is not None and is_own_key(worst.key),
     )
 

@@ -133,6 +133,7 @@ def test_causes_come_before_their_consequences() -> None:
             decide([], [other, worse]).message
             == f"invalid: {worse.checker}: {worse.reason}; also invalid: {other.checker}"
         )
+    assert decide([], [broken("siblings"), broken("convergence", "diverged")]).subject == "siblings"
     assert decide([], [met("cart"), met("crashes")]).checks[0].checker == "cart"
     found = sort_open(decide(["cart", "restore", "heal:kill", "formation", PROGRESS], []).obligations)
     assert [each.name for each in found] == [PROGRESS, "restore", "heal:kill", "formation", "cart"]
