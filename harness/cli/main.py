@@ -114,11 +114,6 @@ def cli() -> None:
     """
 
 
-def commands() -> dict[str, click.Command]:
-    """Imports and returns all commands, for the documentation."""
-    return {name: COMMANDS[name] for name in COMMANDS.places}
-
-
 def call(arguments: Sequence[str]) -> int:
     """Runs one command and returns its exit code. Prints every expected error as one sentence."""
     try:

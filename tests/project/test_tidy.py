@@ -13,7 +13,7 @@ import pytest
 import sunder
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.cli.commands.docs import list_pages
-from sunder.harness.cli.main import commands
+from sunder.harness.cli.main import COMMANDS
 from sunder.harness.common.own_code import list_parts
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.presets import PRESETS
@@ -79,7 +79,7 @@ def test_every_documented_option_exists() -> None:
     }  # options of other programs: `python -m sunder.store`, pytest, curl, Redis, gh, CI, the benchmarks, and a plugin
     known |= {
         name
-        for command in commands().values()
+        for command in map(COMMANDS.get, COMMANDS.places)
         for parameter in command.get_params(click.Context(command))
         for name in (*parameter.opts, *parameter.secondary_opts)
     }

@@ -14,7 +14,7 @@ import results_schema as schema
 from markdown_table import table
 
 from sunder.checkers.health.excuses import TABLE
-from sunder.harness.cli.main import commands
+from sunder.harness.cli.main import COMMANDS
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common.own_code import TOP
 from sunder.harness.config.configuration import encode_settings, resolve
@@ -158,7 +158,7 @@ def rewritten(text: str) -> str:
         if not _is_generated(found):
             return found[0]
         if found["what"] == "options":
-            content = options(commands()[found["name"]])
+            content = options(COMMANDS[found["name"]])
         elif found["what"] == "settings":
             content = settings(found["name"])
         else:

@@ -22,7 +22,6 @@ from sunder.harness.common.wording import clock
 from sunder.harness.core.spec.test import Test
 from sunder.harness.explain.stacks import ARROW, Moment
 from sunder.harness.judging import run_files
-from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import backtraces, debuggers, debugging, explaining, inputs, replaying
 from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.debuggers import Request
@@ -72,8 +71,7 @@ def debug(
     source = inputs.read(path)
     replaying.check_finished(source)
     source, test = explaining.prepare_replay(source, own)
-    if source.settings.planted_bug is not None and apply.current() is None:
-        return running.repeat_with_bug(source.settings.planted_bug, reads_terminal=sys.stdin.isatty())
+    running.restart_with_bug(source.settings.planted_bug, reads_terminal=sys.stdin.isatty())
     events = debugging.read_events(source)
     chosen = debugging.choose_moment(source, test, moment, lambda: explaining.find_decisive(source, events))
     note_sabotage(source.settings)

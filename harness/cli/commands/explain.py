@@ -4,6 +4,7 @@ import dataclasses
 import os
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -42,7 +43,6 @@ from sunder.harness.judging.failure import Failure, find_again
 from sunder.harness.judging.histories import FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_most
 from sunder.harness.judging.result import Result
-from sunder.harness.planted_bugs import apply
 from sunder.harness.results import next_steps, recording, run_folder, shrunk_runs
 from sunder.harness.results.run_folder import SavedRun
 from sunder.history.history import History
@@ -53,6 +53,8 @@ OTHERS_MAX = 2
 BUDGET, STACK_SECONDS = "4m", 240
 
 UNASKED = "A capsule or an interrupted run is repeated only if you ask for it: add `--budget 1m`."
+
+_note_once = cache(screen.note)
 
 
 @click.command(cls=WithSettings, takes=is_users_choice)
@@ -120,8 +122,6 @@ def explain(
     if small and (checked := check(small.folder))[1]:
         subject = _Subject.of(_adopt(small, own), checked[1], _choose(small, checked[1]), checked[0])
     page = _investigate(subject, own, allowed, seconds, is_asked=bool(budget and seconds))
-    if isinstance(page, int):
-        return page
     note_remarks(path, result)
     if sabotage := explain_sabotage(result.history.header.config.get(SABOTAGE)):
         screen.note(sabotage)
@@ -162,8 +162,8 @@ class _Subject(NamedTuple):
 
 def _investigate(
     subject: _Subject, own: dict[str, Any], allowed: ResourceLimits, seconds: float, *, is_asked: bool
-) -> Explanation | int:
-    """Repeats the run for what its folder lacks. If another process had to do all that, returns its exit code."""
+) -> Explanation:
+    """Repeats the run for what its folder lacks."""
     saved = subject.saved
     evidence = known = Evidence() if saved is None else recording.read_evidence(saved)
     with allowed.history(), allowed.step("explain"):
@@ -178,21 +178,18 @@ def _investigate(
         is_tested = any(each.is_about(subject.anomaly) and each.attempts for each in evidence.needs)
         experiments = seconds > 0 and (is_asked or not is_tested)
         moment = page.moment if not page.stacks or page.stacks.may_improve else None
-        if (experiments or moment) and saved.settings.planted_bug is not None and apply.current() is None:
-            from sunder.harness.cli.commands.run import repeat_with_bug
+        if experiments or moment:
+            from sunder.harness.cli.commands.run import restart_with_bug
 
-            return repeat_with_bug(saved.settings.planted_bug)
-        unsaved = list[OSError]()
+            restart_with_bug(saved.settings.planted_bug)
         with suppress(KeyboardInterrupt):
             if moment:
-                evidence = _add_stacks(saved, evidence, moment, own, allowed, unsaved)
+                evidence = _add_stacks(saved, evidence, moment, own, allowed)
             if experiments:
-                evidence = _add_needs(saved, evidence, subject, own, seconds, allowed, unsaved)
+                evidence = _add_needs(saved, evidence, subject, own, seconds, allowed)
         if evidence is not known:
-            with _saving(unsaved):
+            with _saving(saved):
                 recording.renew_report(saved, subject.history)
-        if unsaved:
-            screen.note(f"{saved.folder} cannot keep these results: {unsaved[0].strerror}")
     with allowed.history(), allowed.step("explain"):
         return page if evidence is known else explain_with(evidence)
 
@@ -226,12 +223,7 @@ def _may_run_unasked(saved: SavedRun) -> bool:
 
 
 def _add_stacks(
-    saved: SavedRun,
-    evidence: Evidence,
-    moment: Moment,
-    own: dict[str, Any],
-    allowed: ResourceLimits,
-    unsaved: list[OSError],
+    saved: SavedRun, evidence: Evidence, moment: Moment, own: dict[str, Any], allowed: ResourceLimits
 ) -> Evidence:
     from sunder.harness.reproduce import debugging, explaining, inputs
 
@@ -244,7 +236,7 @@ def _add_stacks(
                 f"replaying up to {clock(moment.at_ns)} for the stack; Ctrl-C shows the page without it"
             )
             new = debugging.take_stacks(source, test, moment, evidence.events)
-        with _saving(unsaved):
+        with _saving(saved):
             explaining.save_stacks(saved.folder, new)
     except (UsageError, MachineProblem) as problem:
         lacks = f"The run could not be repeated: {' '.join(str(problem).split()).rstrip('.')}."
@@ -263,7 +255,6 @@ def _add_needs(
     own: dict[str, Any],
     seconds: float,
     allowed: ResourceLimits,
-    unsaved: list[OSError],
 ) -> Evidence:
     try:
         new = _experiment(saved, subject.anomaly, own, seconds, allowed)
@@ -271,7 +262,7 @@ def _add_needs(
         screen.note(f"no experiment could run, so all of this is only clues: {problem}")
         return evidence
     known = [*(each for each in evidence.needs if not each.is_about(subject.anomaly)), new]
-    with _saving(unsaved):
+    with _saving(saved):
         run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
     return dataclasses.replace(evidence, needs=known)
 
@@ -315,12 +306,12 @@ def _experiment(
 
 
 @contextmanager
-def _saving(problems: list[OSError]) -> Generator[None]:
-    """Adds an error to `problems` instead of raising it, so that a read-only folder still gets its explanation."""
+def _saving(saved: SavedRun) -> Generator[None]:
+    """Prints an error instead of raising it, so that a read-only folder still gets its explanation."""
     try:
         yield
     except OSError as problem:
-        problems.append(problem)
+        _note_once(f"{saved.folder} cannot keep these results: {problem.strerror}")
 
 
 def _prepare(subject: _Subject) -> Callable[[Evidence], Explanation]:

@@ -47,7 +47,7 @@ def first_difference(run: Path, times: int, allowed: ResourceLimits, **own: Any)
     test = inputs.plan_replay(source, own).build_test()
     with scratch.folder("difference") as folder:
         first = next(iter(test.world.find_evidence(source.folder)), None)
-        for number in range(max(1, times) + (first is None)):
+        for number in range(times + (first is None)):
             (repeated := folder / str(number)).mkdir()
             result = execution.run(test, folder=repeated, keeps_evidence=True)
             note_changed_inputs(source.environment, result)
@@ -56,7 +56,7 @@ def first_difference(run: Path, times: int, allowed: ResourceLimits, **own: Any)
                 for line in lines:
                     screen.out(line)
                 return exits.HARNESS_ERROR
-    screen.out(f"All {max(1, times) + 1} runs were equal in each system call, message and write.")
+    screen.out(f"All {times + 1} runs were equal in each system call, message and write.")
     return exits.VALID
 
 

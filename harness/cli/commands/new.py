@@ -20,12 +20,6 @@ from sunder.harness.results import next_steps
 KINDS = ("workload", "checker")
 
 
-class _Template(Template):
-    """A template with the placeholders $Name (the class), $name (the name on the command line) and $module."""
-
-    idpattern = r"(?a:Name|name|module)"
-
-
 @click.command()
 @click.argument("kind", metavar="workload|checker")
 @click.argument("name", metavar="NAME")
@@ -58,7 +52,7 @@ def new(kind: str, name: str, into: Path) -> int:
         into.mkdir(parents=True, exist_ok=True)
         for path, template in paths.items():
             with path.open("x", encoding="utf-8") as file:
-                file.write(_Template((templates / template).read_text("utf-8")).substitute(words))
+                file.write(Template((templates / template).read_text("utf-8")).substitute(words))
     except OSError as problem:
         raise UsageError(
             f"cannot write to {into}: {problem.strerror or problem}: choose another directory with --output"

@@ -28,7 +28,6 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.judging import resource_limits, run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
-from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import inputs, replaying
 from sunder.harness.reproduce.changes import list_code_changes, note_sabotage
 from sunder.harness.reproduce.confidence import Rate
@@ -81,7 +80,14 @@ def replay(
         sunder replay runs/latest
         sunder replay runs/latest --world docker --times 5
     """
-    refuse_conflicts(times=times, time=time, until=until, branches=branches, as_json=as_json)
+    if until is not None and (times > 1 or time is not None or as_json):
+        raise UsageError(
+            "--until does not repeat the whole run: leave out --times and --time, and also --json"
+        )
+    if branches is not None and until is None:
+        raise UsageError("--branches needs the time from which to continue: add --until")
+    if until is not None and branches is None:
+        raise UsageError("--until needs the number of branches that continue from there: add --branches")
     source = inputs.read(path, allowed)
     replaying.check_finished(source)
     if dry_run:
@@ -89,9 +95,7 @@ def replay(
         return exits.VALID
     planned = inputs.plan_replay(source, own, world)
     settings = planned.settings
-    if settings.planted_bug is not None and apply.current() is None:
-        # A planted bug is a patch, so this whole command starts again with a patched copy of the store.
-        return running.repeat_with_bug(settings.planted_bug)
+    running.restart_with_bug(settings.planted_bug)
     note_sabotage(source.settings)
     if until is not None and branches is not None:
         moment = positive_seconds("--until", until)
@@ -174,17 +178,3 @@ def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
         f"{invalid} of {plural.count(len(codes), 'branch')} {'is' if invalid == 1 else 'are'} invalid"
     )
     return exits.worst(codes)
-
-
-def refuse_conflicts(
-    *, times: int, time: str | None, until: str | None, branches: str | None, as_json: bool
-) -> None:
-    """Raises UsageError if the options do not fit together."""
-    if until is not None and (times > 1 or time is not None or as_json):
-        raise UsageError(
-            "--until does not repeat the whole run: leave out --times and --time, and also --json"
-        )
-    if branches is not None and until is None:
-        raise UsageError("--branches needs the time from which to continue: add --until")
-    if until is not None and branches is None:
-        raise UsageError("--until needs the number of branches that continue from there: add --branches")

@@ -167,24 +167,25 @@ def run(
     if names:
         return show_names()
     settings = configuration.resolve(flags, os.environ, file, file_name=str(config))
-    if settings.planted_bug is not None and apply.current() is None:
-        return repeat_with_bug(settings.planted_bug)
+    restart_with_bug(settings.planted_bug)
     settings = draw_settings(settings)
     return show_plan(settings) if dry_run else execute(settings, as_json=as_json, verbose=verbose)
 
 
-def repeat_with_bug(planted_bug: str, *, reads_terminal: bool = False) -> int:
-    """Runs the current command line again in a new process whose store has this planted bug.
+def restart_with_bug(planted_bug: str | None, *, reads_terminal: bool = False) -> None:
+    """Hands the current command over to a new process whose store has this planted bug, and exits with its code.
 
-    Raises UsageError if the bug cannot be planted.
+    Returns if there is no bug to plant, or if this is that process. Raises UsageError if the bug cannot be planted.
     """
+    if planted_bug is None or apply.current() is not None:
+        return
     from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 
     configuration.must_exist("planted_bug", planted_bug)
     with apply.copy_with_bug(PLANTED_BUGS[planted_bug]) as variant:
-        return wait_for(
-            apply.command(*arguments()), variant.environment(os.environ), reads_terminal=reads_terminal
-        )
+        environment = variant.environment(os.environ)
+        code = wait_for(apply.command(*arguments()), environment, reads_terminal=reads_terminal)
+    raise click.exceptions.Exit(code)
 
 
 def arguments() -> list[str]:

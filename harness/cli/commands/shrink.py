@@ -21,7 +21,6 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.explain.run.fault_text import describe_fault
 from sunder.harness.judging import run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
-from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce import emitting, inputs, shrinking
 from sunder.harness.reproduce.changes import note_changes, note_sabotage
 from sunder.harness.reproduce.shrinking import Shrunk
@@ -76,8 +75,7 @@ def shrink(
         emitting.check_writable(emit)
     source = inputs.read(path, allowed)
     wanted = source.choose_failures(anomaly)
-    if source.settings.planted_bug is not None and apply.current() is None:
-        return running.repeat_with_bug(source.settings.planted_bug)
+    running.restart_with_bug(source.settings.planted_bug)
     note_sabotage(source.settings)
     note_changes(source)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():

@@ -21,7 +21,7 @@ import reference
 from commands import ROOT, printed, python, refused
 
 from sunder.__main__ import interrupt_again
-from sunder.harness.cli.main import call, commands
+from sunder.harness.cli.main import COMMANDS, call
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.judging import run_files
@@ -345,14 +345,16 @@ def test_help_shows_a_few_options_and_one_more_shows_all(name: str) -> None:
         for each in ("--help", "--help-all")
     )
     assert len(brief) <= 11 and brief[-1] == "--help-all"
-    options = commands()[name].get_params(click.Context(commands()[name]))
+    options = COMMANDS[name].get_params(click.Context(COMMANDS[name]))
     assert {*whole} == {each.opts[-1] for each in options if isinstance(each, click.Option)}
 
 
 def test_there_are_at_most_a_hundred_options() -> None:
     """If this fails, give a setting `has_flag=False`."""
     parameters = (
-        each for command in commands().values() for each in command.get_params(click.Context(command))
+        each
+        for command in map(COMMANDS.get, COMMANDS.places)
+        for each in command.get_params(click.Context(command))
     )
     assert len({max(each.opts, key=len) for each in parameters if isinstance(each, click.Option)}) <= 100
 
