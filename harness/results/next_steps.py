@@ -34,8 +34,10 @@ def after_failure(
     folder: Path | str, settings: Settings, environment: Mapping[str, object]
 ) -> dict[str, Step]:
     """Returns the steps after a red run by their names, the next one first. `environment` is that of its folder."""
-    commands = dict(next_commands(folder, settings))
-    commands["shrink"] = commands["shrink"].rpartition(" --emit ")[0]
+    commands = {name: make_command(name, folder, settings) for name in ("shrink", "replay", "explain")}
+    commands["capsule"] = f"sunder capsule {shlex.quote(shorten_path(folder))}"
+    if other := find_world(settings.world).confirmed_in:
+        commands["confirm"] = f"{make_command('replay', folder, settings, other)} --world {other} --times 3"
     first = (
         "explain"
         if environment.get("interrupted")
@@ -49,8 +51,7 @@ def after_failure(
 def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
     """Returns the commands that look at the decisive node, at the first of the disks' losses, and at all traffic."""
     folder, world, node, steps = run.folder, find_world(run.settings.world), focus.node, list[Step]()
-    debug = dict(next_commands(folder, run.settings))["replay"].replace("sunder replay", "sunder debug", 1)
-    debug += loading(run.plugins)
+    debug = make_command("debug", folder, run.settings) + loading(run.plugins)
 
     def debug_at(node: str, at_ns: int) -> str:
         return f"{debug} " + shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
@@ -88,52 +89,26 @@ def complete_explain(run: run_folder.SavedRun) -> str:
         missing += f" --plugin {shlex.quote(os.path.relpath(str(project)))}"
     if not (missing or run.settings.withheld):
         return ""
-    return dict(next_commands(run.folder, run.settings))["explain"] + missing
+    return make_command("explain", run.folder, run.settings) + missing
 
 
-def next_commands(folder: Path | str, settings: Settings) -> Iterator[tuple[str, str]]:
-    """Yields the commands that are useful after a failed run in `folder`, as (name, command).
+def make_command(name: str, folder: Path | str, settings: Settings, world: str | None = None) -> str:
+    """Returns a command that repeats the run in `folder`. With a `world`, it has only the settings that apply there.
 
-    >>> for word, command in next_commands("runs/latest", Settings(planted_bug="no-dots")):
-    ...     print(word, command)
-    explain sunder explain runs/latest
-    replay sunder replay runs/latest
-    shrink sunder shrink runs/latest --emit tests/regressions/test_no_dots.py
-    capsule sunder capsule runs/latest
+    >>> make_command("shrink", "runs/latest", Settings())
+    'sunder shrink runs/latest'
     """
-    place = shlex.quote(shorten_path(folder))
-    named = "".join(f" {shlex.quote(word)}" for word in plugins.words())
-    own = "".join(
-        f" {shlex.quote(word)}" for word in configuration.own_flags(configuration.own_settings(settings))
-    )
+    words = ["sunder", name, shorten_path(folder), *plugins.words()]
+    if name == "explain" and not find_world(settings.world).deterministic:  # it cannot repeat such a run
+        return shlex.join(words)
+    own, withheld = configuration.own_settings(settings), dict(settings.withheld)
+    if world:
+        needed = ("options", *world_settings(WORLDS[world]))
+        own = {key: each for key, each in own.items() if key in needed}
+        withheld = {key: each for key, each in withheld.items() if key in needed}
+    command = shlex.join([*words, *configuration.own_flags(own)])
     # If the settings come from a file, the user must fill in each path and host.
-    own += "".join(f" {flag}" for flag in configuration.placeholders(dict(settings.withheld)))
-    variables = "".join(f"{each} " for each in run_folder.chosen_variables(settings))
-    replays = find_world(settings.world).deterministic
-    yield (
-        "explain",
-        f"{variables}sunder explain {place}{named}{own}" if replays else f"sunder explain {place}{named}",
-    )
-    yield "replay", f"{variables}sunder replay {place}{named}{own}"
-    yield (
-        "shrink",
-        f"{variables}sunder shrink {place}{named}{own} --emit {REGRESSIONS}/test_{test_name(settings)}.py",
-    )
-    if other := find_world(settings.world).confirmed_in:
-        kept, needed = (
-            configuration.own_settings(settings).items(),
-            ("options", *world_settings(WORLDS[other])),
-        )
-        flags = configuration.own_flags({key: each for key, each in kept if key in needed})
-        for flag in configuration.placeholders(
-            {key: each for key, each in settings.withheld if key in needed}
-        ):
-            flags += flag.split()
-        yield (
-            "confirm",
-            f"{variables}sunder replay {place}{named} {shlex.join([*flags, '--world', other, '--times', '3'])}",
-        )
-    yield "capsule", f"sunder capsule {place}"
+    return " ".join([*run_folder.chosen_variables(settings), command, *configuration.placeholders(withheld)])
 
 
 def loading(recorded: Iterable[str]) -> str:

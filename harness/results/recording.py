@@ -79,7 +79,7 @@ class Recording:
     def command(self) -> str:
         """The shell command that repeats the run."""
         if self.is_replay:
-            return dict(next_steps.next_commands(self.folder, self.settings))["replay"]
+            return next_steps.make_command("replay", self.folder, self.settings)
         return run_folder.command_of(self.settings, self.variables, folder=self.folder)
 
     @classmethod
@@ -331,7 +331,7 @@ def renew_report(run: run_folder.SavedRun, history: History, file: Path | None =
     """Does what `write_report` does, for a run that was read from its folder."""
     command = run_folder.repeating(run)
     if run.environment.get("scheduled"):  # its seed would give another run
-        command = Recording(run.folder, run.settings, {}, is_replay=True).command
+        command = next_steps.make_command("replay", run.folder, run.settings)
     return write_report(run, history, run_folder.list_logs(run.folder), command=command, file=file)
 
 

@@ -13,7 +13,6 @@ import pytest
 import sunder
 from sunder.checkers.registry import CHECKERS
 from sunder.harness.cli.commands.docs import list_pages
-from sunder.harness.cli.main import COMMANDS
 from sunder.harness.common.own_code import list_parts
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.presets import PRESETS

@@ -14,9 +14,9 @@ import results_schema as schema
 from markdown_table import table
 
 from sunder.checkers.health.excuses import TABLE
-from sunder.harness.cli.main import COMMANDS
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common.own_code import TOP
+from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.configuration import encode_settings, resolve
 from sunder.harness.config.presets import PRESETS
 from sunder.harness.config.registry import DATABASES

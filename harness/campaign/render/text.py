@@ -21,9 +21,8 @@ from sunder.harness.common.wording import cut, format_seconds, join_items
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.conditions import KNOBS
-from sunder.harness.results import figures, run_folder
+from sunder.harness.results import figures, next_steps, run_folder
 from sunder.harness.results.environment import commit_of
-from sunder.harness.results.next_steps import next_commands
 from sunder.history.limits import printable
 from sunder.history.plural import count
 
@@ -294,11 +293,10 @@ def introduce_lines(entry: Entry) -> str:
 def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     """Returns the command that a reader of an entry needs next, and what it does."""
     bugs = f"sunder bugs {shlex.join([shorten_path(s.folder), entry.id])}"
-    replay = make_command(entry, s)
     if entry.is_accepted and entry.note.is_decision:
         return f"{bugs} --clear", "let it fail campaigns again"
     if not entry.needs_recheck:
-        return replay, "repeat the run"
+        return make_command(entry, s), "repeat the run"
     if not entry.example.folder or _name_other_build(entry):
         return f"{bugs} --close", "close it"
     revision = entry.last_seen.revision if s.started.builds_commits else None
@@ -309,16 +307,15 @@ def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     before_it = takewhile(lambda each: not each.matches(entry.failure, Same.SYMPTOM), failures)
     worse = dict.fromkeys(each.symptom for each in before_it)
     ignore = "".join(f" {shlex.quote(f'--ignore={each}')}" for each in worse)
-    return replay.replace(
-        "sunder replay", "sunder fixed", 1
-    ) + before + ignore, "confirm the fix, and close it"
+    fixed = next_steps.make_command("fixed", s.folder / entry.example.folder, entry.example.job.settings)
+    return fixed + before + ignore, "confirm the fix, and close it"
 
 
 def make_command(entry: Entry, s: Summary) -> str:
     """Returns the command that repeats the example of an entry."""
     run = entry.example
     if run.folder and entry.is_failure:
-        return dict(next_commands(s.folder / run.folder, run.job.settings))["replay"]
+        return next_steps.make_command("replay", s.folder / run.folder, run.job.settings)
     return run_folder.command_of(run.job.settings)
 
 

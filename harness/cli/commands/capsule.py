@@ -9,8 +9,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging.archives import SUFFIX
 from sunder.harness.reproduce import capsule as capsules
-from sunder.harness.results import run_folder
-from sunder.harness.results.next_steps import loading, next_commands
+from sunder.harness.results import next_steps, run_folder
 
 
 @click.command()
@@ -37,9 +36,8 @@ def capsule(path: Path, output: Path | None) -> int:
     screen.out(f"    {saved.result.message if saved.result else 'no verdict'}")
     screen.out(f"open     sunder report {file}")
     screen.out(f"judge    sunder check {file}")
-    commands = dict(next_commands(file, saved.settings))
-    needed = loading(saved.plugins)
-    screen.out(f"replay   {commands['replay']}{needed}")
+    needed = next_steps.loading(saved.plugins)
+    screen.out(f"replay   {next_steps.make_command('replay', file, saved.settings)}{needed}")
     if needed:
         screen.note(
             f"your colleagues need the code of the plugin too: without --plugin, `sunder replay {file}` says where the capsule has a copy"

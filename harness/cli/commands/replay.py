@@ -31,9 +31,8 @@ from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import inputs, replaying
 from sunder.harness.reproduce.changes import list_code_changes, note_sabotage
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.results import output
+from sunder.harness.results import next_steps, output
 from sunder.harness.results.environment import Revisions
-from sunder.harness.results.next_steps import next_commands
 from sunder.history import plural
 from sunder.nemeses.schedule import encode_schedule
 
@@ -172,7 +171,7 @@ def run_branches(branches: Mapping[int, Settings], runs: str) -> int:
             codes.append(exits.OF[verdict := outcome.verdict or Valid.UNKNOWN])
             screen.prose(f"{job.configuration}: {screen.headline(verdict, outcome.message)}")
             if verdict is not Valid.VALID and outcome.run:
-                screen.note(dict(next_commands(job.folder, job.settings))["replay"])
+                screen.note(next_steps.make_command("replay", job.folder, job.settings))
     invalid = codes.count(exits.INVALID)
     screen.prose(
         f"{invalid} of {plural.count(len(codes), 'branch')} {'is' if invalid == 1 else 'are'} invalid"

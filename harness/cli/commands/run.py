@@ -344,14 +344,14 @@ def print_result(
 def _choose_next_step(recording: Recording, result: Result) -> dict[str, str]:
     from sunder.harness.reproduce.determinism import SAME
 
-    steps = next_steps.after_failure(recording.folder, recording.settings, recording.environment)
     if result.again not in (None, SAME):
         command = find_world(recording.settings.world).compares_with or "replay"
         return {
             "again": f"A SECOND RUN DIFFERED: {result.again}",
-            "next": steps["replay"].command.replace("sunder replay", f"sunder {command}", 1),
+            "next": next_steps.make_command(command, recording.folder, recording.settings),
         }
     if result.verdict is Valid.INVALID:
+        steps = next_steps.after_failure(recording.folder, recording.settings, recording.environment)
         return {"next": next(iter(steps.values())).command}
     if result.verdict is Valid.VALID or recording.environment.get("interrupted"):
         return {}

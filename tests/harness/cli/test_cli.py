@@ -21,7 +21,7 @@ import reference
 from commands import ROOT, printed, python, refused
 
 from sunder.__main__ import interrupt_again
-from sunder.harness.cli.main import COMMANDS, call
+from sunder.harness.cli.main import call
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.judging import run_files

@@ -36,12 +36,12 @@ import sys
 from sunder.harness.cli.commands import run
 from sunder.harness.cli.main import call
 from sunder.harness.results import run_folder
-from sunder.harness.results.next_steps import next_commands
+from sunder.harness.results.next_steps import make_command
 
 def show(settings, **_):
     print("SETTINGS", settings)
     print("RUN", run_folder.command_of(settings))
-    print("REPLAY", dict(next_commands("runs/x", settings))["replay"])
+    print("REPLAY", make_command("replay", "runs/x", settings))
     return 0
 
 run.execute = show

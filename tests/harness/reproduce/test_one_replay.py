@@ -13,7 +13,7 @@ import sunder
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.judging import run_files
-from sunder.harness.results.next_steps import next_commands
+from sunder.harness.results import next_steps
 from sunder.nemeses.fault import Kill
 from sunder.nemeses.schedule import Schedule, encode_schedule
 from sunder.nemeses.target import LEADER
@@ -35,8 +35,7 @@ def test_the_api_writes_the_same_run_folder_as_the_command(alone: Path) -> None:
 def test_paths_below_the_working_directory_are_shown_relative_to_it(alone: Path) -> None:
     words = ["run", "--time", "0.1s", "--seed", "1", "--nemesis", "none", "--runs", str(alone / "runs")]
     assert "report   runs/" in printed(words).out
-    steps = dict(next_commands(alone / "runs/latest", Settings()))
-    assert steps["replay"] == "sunder replay runs/latest"
+    assert next_steps.make_command("replay", alone / "runs/latest", Settings()) == "sunder replay runs/latest"
 
 
 @pytest.mark.slow

@@ -18,8 +18,7 @@ from sunder.harness.campaign.render.page.links import link_job, locate_report
 from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.reproduce.determinism import SAME
-from sunder.harness.results import run_folder
-from sunder.harness.results.next_steps import next_commands
+from sunder.harness.results import next_steps, run_folder
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar, draw_bars
 from sunder.harness.results.report.markup import Content, Markup, el, join
@@ -156,7 +155,7 @@ def list_jobs(s: Summary) -> lists.List:
 
     def describe(job: Outcome) -> dict[str, Any]:
         if job.run and job.verdict is Valid.INVALID:
-            command = dict(next_commands(s.folder / job.run, job.settings))["replay"]
+            command = next_steps.make_command("replay", s.folder / job.run, job.settings)
         else:
             command = f"{make_run_command(replace(job.settings, seed=None))} --seed {job.settings.seed}"
         about = {

@@ -29,7 +29,7 @@ from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.explain.stacks import Frame, Moment, Thread, summarize
 from sunder.harness.explain.story import Row
 from sunder.harness.judging import run_files
-from sunder.harness.results.next_steps import next_commands
+from sunder.harness.results.next_steps import after_failure
 from sunder.harness.results.recording import read_evidence
 from sunder.harness.results.report.page import render
 from sunder.harness.results.run_folder import SavedRun
@@ -693,8 +693,8 @@ def test_pages_that_change_during_a_hold_come_before_the_kill() -> None:
 
 def test_commands_name_the_option_that_a_saved_run_may_not_choose() -> None:
     saved = screen_settings(Settings(system="etcd", world="lockstep", options=(("release", "/evil"),)))
-    commands = dict(next_commands("run", saved))
-    assert commands["confirm"] == "sunder replay run --option release=VALUE --world docker --times 3"
+    steps = after_failure("run", saved, {})
+    assert steps["confirm"].command == "sunder replay run --option release=VALUE --world docker --times 3"
 
 
 def save(folder: Path, settings: Settings, *anomalies: Anomaly) -> SavedRun:
