@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple, get_args
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.coverage import FAULT, POWER
 from sunder.harness.campaign.records import AnyRecord, Outcome, Sabotaged, SelfTestPlan, Started
+from sunder.harness.common.wording import capitalize, join_with_and
 from sunder.harness.config.configuration import uses_file_system
 from sunder.harness.config.registry import find_world
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
@@ -142,14 +143,14 @@ def _judge(job: Sabotaged, known: Collection[str]) -> Attempt:
 def _sum_up(system: str, scores: Sequence[Score]) -> Catches:
     caught, missed = ([each for each in scores if each.answer == word] for word in ("caught", "missed"))
     named = [*_name_scores([*caught, *missed])]
-    first, second = _join(named[: len(caught)]), _join(named[len(caught) :])
+    first, second = join_with_and(named[: len(caught)]), join_with_and(named[len(caught) :])
     said = [f"caught {first}, but not {second}" if second else f"caught {first}"] if first else []
     said += [f"missed {second}: {missed[0].reason}"] if second and not first else []
     for answer, reason in dict.fromkeys((e.answer, e.reason) for e in scores if e not in (*caught, *missed)):
         alike = [each for each in scores if (each.answer, each.reason) == (answer, reason)]
-        what = _join([*_name_scores(alike, counts=False)])
+        what = join_with_and([*_name_scores(alike, counts=False)])
         said.append(f"{'the test is blind to' if answer == 'blind' else 'no result for'} {what}: {reason}")
-    sentence = " ".join(f"{_capitalize(each) if place else each}." for place, each in enumerate(said))
+    sentence = " ".join(f"{capitalize(each) if place else each}." for place, each in enumerate(said))
     grossest = scores[0]
     if caught or grossest.answer == "unclear":
         return Catches(system, sentence, scores=scores)
@@ -181,7 +182,7 @@ def _explain_absence(system: str, jobs: Sequence[Outcome], share: float, *, need
     """Says why no job was sabotaged. A campaign that is too short for a self-test gets no warning."""
     is_long_enough = len(jobs) * share >= 1
     if needs_power and (why := _explain_blindness(jobs)):
-        warning = f"{_capitalize(BLIND)}: {why}." if is_long_enough else ""
+        warning = f"{capitalize(BLIND)}: {why}." if is_long_enough else ""
         return Catches(system, f"{BLIND}: {why}.", warning, is_blind=True)
     has_passed = any(each.verdict is Valid.VALID and (loses_power(each) or not needs_power) for each in jobs)
     if is_long_enough and not has_passed:
@@ -206,11 +207,3 @@ def _explain_blindness(jobs: Sequence[Outcome]) -> str:
     is_idle = any(f"{FAULT}:{POWER}" in each.gaps for each in tried)
     unreached = (each.unreached.partition(". ")[0] for each in tried if each.unreached)
     return next(unreached, "no power loss has had an effect" if is_idle else "")
-
-
-def _join(names: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))
-
-
-def _capitalize(words: str) -> str:
-    return f"{words[:1].upper()}{words[1:]}"

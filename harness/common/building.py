@@ -81,3 +81,18 @@ def _read_last_line(file: int) -> str:
 def make_environment() -> dict[str, str]:
     """Returns the environment without the variables of git hooks, which would lead git back to the user's checkout."""
     return {name: value for name, value in os.environ.items() if name not in OF_CHECKOUT}
+
+
+def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:
+    """Runs git in a folder, and returns its output. `text` is its input."""
+    done = subprocess.run(
+        # A repository from an untrusted archive may set `core.fsmonitor` to a command, which git would run.
+        ["git", "-c", "core.fsmonitor=", *words],
+        cwd=folder,
+        env=make_environment(),
+        check=check,
+        capture_output=True,
+        input=text.encode(errors="surrogateescape"),
+    )
+    # A change can contain any bytes, so don't let Python convert the ends of lines or refuse other encodings.
+    return done.stdout.decode(errors="surrogateescape").strip("\n")

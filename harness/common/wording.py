@@ -107,3 +107,12 @@ def names(value: Any) -> list[str]:
 
 def integer(value: Any) -> int | None:
     return value if isinstance(value, int) and not isinstance(value, bool) else None
+
+
+def capitalize(words: str) -> str:
+    """Unlike `str.capitalize`, leaves all but the first letter as they are."""
+    return words[:1].upper() + words[1:]
+
+
+def join_with_and(names: Sequence[str]) -> str:
+    return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))

@@ -17,7 +17,7 @@ from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
-from sunder.harness.common.wording import cut, format_seconds, join_items
+from sunder.harness.common.wording import capitalize, cut, format_seconds, join_items
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.conditions import KNOBS
@@ -66,7 +66,7 @@ def conclude(s: Summary) -> str:
 def list_warnings(s: Summary) -> Iterator[str]:
     """Yields a sentence for each thing that a reader must know, although it does not decide the verdict."""
     for each in s.worse[:NAMED_MAX]:
-        yield f"{each.words[:1].upper()}{shorten(each.words)[1:]}."
+        yield f"{capitalize(shorten(each.words))}."
     if more := len(s.worse[NAMED_MAX:]):
         yield f"{count(more, 'other figure is', 'other figures are')} worse too."
     if s.unproved:
@@ -87,7 +87,7 @@ def list_figures(s: Summary) -> Iterator[str]:
             )
         if found:
             said = "; ".join(f"{name}: {value}" for name, value in found.items())
-            yield f"{system}: {said}." if len(s.figures) > 1 else f"{said[0].upper()}{said[1:]}."
+            yield f"{system}: {said}." if len(s.figures) > 1 else f"{capitalize(said)}."
 
 
 def list_self_tests(s: Summary) -> list[str]:
@@ -188,8 +188,7 @@ def title(entry: Entry) -> str:
         words += f" after {' and '.join(entry.needs.faults)}"
     elif entry.clue:
         words += f" with “{cut(entry.clue, TITLE_MAX)}”"
-    words = cut(printable(words), 2 * TITLE_MAX)
-    return f"{words[:1].upper()}{words[1:]}"
+    return capitalize(cut(printable(words), 2 * TITLE_MAX))
 
 
 def message(entry: Entry) -> str:
@@ -265,7 +264,7 @@ def describe(entry: Entry, s: Summary) -> str:
     if attempts := sum(isinstance(each.job, Sighting) for each in entry.runs):
         runs += f" ({attempts:,} outside the jobs, to shrink or repeat a failure)"
     said = f"in {runs}, {origin(entry)}" if entry.runs else origin(entry)
-    return " ".join((f"{said[:1].upper()}{said[1:]}.", *explain(entry, s)))
+    return " ".join((f"{capitalize(said)}.", *explain(entry, s)))
 
 
 def list_rare_lines(entry: Entry) -> list[tuple[str, list[Run]]]:

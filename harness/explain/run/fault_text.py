@@ -5,7 +5,7 @@ from functools import cache
 
 import msgspec
 
-from sunder.harness.common.wording import cut, duration, mapping, plain
+from sunder.harness.common.wording import cut, duration, join_with_and, mapping, plain
 from sunder.history.history import Operation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
@@ -196,8 +196,4 @@ def _describe_blocked_links(links: Collection[Link], nodes: Sequence[str], verb:
         if not {(a, b) for a in near for b in far} <= said:
             said |= {link for a in near for b in far for link in ((a, b), (b, a))}
             cut_off = f"{'is' if len(near) == 1 else 'are'} cut off from"
-            yield f"{_all(near)} {verb or cut_off} {_all(far)}"
-
-
-def _all(names: Sequence[str]) -> str:
-    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+            yield f"{join_with_and(near)} {verb or cut_off} {join_with_and(far)}"

@@ -97,6 +97,12 @@ def more(number: int, *rest: Content) -> Markup:
     return el("details", el("summary", f"{number:,} more"), *rest, class_="more") if number else Markup()
 
 
+def folded_list(items: Sequence[Markup], most: int, kind: str | None = None) -> Markup:
+    """Returns a list of `li` elements. All after the first `most` are hidden until the reader opens them."""
+    rest = items[most:]
+    return join(el("ul", *items[:most], class_=kind), more(len(rest), el("ul", *rest, class_=kind)))
+
+
 def titled_section(title: str, lead: str, *content: Content) -> Markup:
     """Returns a section of the report. Its id is the first word of the title. `lead` introduces the content."""
     introduction = el("p", lead, class_="lead") if lead else None

@@ -13,7 +13,13 @@ from sunder.harness.explain.traffic import match_words
 from sunder.harness.explain.unusual import CLIENTS, Comparison
 from sunder.harness.results.report.charts import life_diagram as drawing
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import command_box, format_message, heading, more, titled_section
+from sunder.harness.results.report.parts import (
+    command_box,
+    folded_list,
+    format_message,
+    heading,
+    titled_section,
+)
 from sunder.history.plural import count
 
 LIFELINES_MAX, TEXT_MAX, LIFELINE_WIDTH = 12, 400, 36
@@ -49,14 +55,14 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         drawing.draw(found.life) if found.life else None,
         _tell(found, CAPTURED if is_captured else UNCAPTURED) if found.story else None,
         logs,
-        list_unusual(found.unusual, KINDS_MAX) if found.unusual.kinds else None,
+        _list_unusual(found.unusual) if found.unusual.kinds else None,
         heading("Look closer", "") if found.commands else None,
         *(join(el("p", each.purpose), command_box(each.command, each.purpose)) for each in found.commands),
     )
 
 
-def list_unusual(comparison: Comparison, shown: int) -> Markup:
-    """Lists the log lines and errors with their counts, for a report or for the page of a campaign."""
+def _list_unusual(comparison: Comparison) -> Markup:
+    """Lists the log lines and errors with their counts."""
     hint = "not seen before the round in which the anomaly began"
     if comparison.green_runs:
         hint = f"compared with {count(comparison.green_runs, 'green run')} of the campaign"
@@ -69,11 +75,7 @@ def list_unusual(comparison: Comparison, shown: int) -> Markup:
         )
         for each in comparison.kinds[: unusual.KINDS_MAX]
     ]
-    return join(
-        heading(comparison.title, f"({hint})"),
-        el("ul", *rows[:shown], class_="counted") if rows else el("p", "No such log line or error."),
-        more(len(rows[shown:]), el("ul", *rows[shown:], class_="counted")),
-    )
+    return join(heading(comparison.title, f"({hint})"), folded_list(rows, KINDS_MAX, "counted"))
 
 
 def _show_stacks(found: Explanation) -> Markup | None:

@@ -24,7 +24,14 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import command_box, format_message, labelled, more, titled_section
+from sunder.harness.results.report.parts import (
+    command_box,
+    folded_list,
+    format_message,
+    labelled,
+    more,
+    titled_section,
+)
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.plural import count
@@ -133,8 +140,7 @@ def _list_also(entry: Entry, s: Summary) -> Iterator[Markup]:
 
 
 def _make_list(items: Sequence[Markup]) -> Markup:
-    shown, rest = ([el("li", each) for each in part] for part in (items[:LINES_SHOWN], items[LINES_SHOWN:]))
-    return join(el("ul", *shown), more(len(rest), el("ul", *rest))) if items else Markup()
+    return folded_list([el("li", each) for each in items], LINES_SHOWN) if items else Markup()
 
 
 def _render_rare_lines(entry: Entry) -> Markup:

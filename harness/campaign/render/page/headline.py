@@ -14,7 +14,7 @@ from sunder.harness.campaign.render.page import self_test
 from sunder.harness.campaign.render.page.bugs import link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
-from sunder.harness.common.wording import join_items
+from sunder.harness.common.wording import capitalize, join_items
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, icon, labelled
@@ -80,7 +80,7 @@ def _list_other_gaps(s: Summary) -> Markup:
     Lists none for a red or unfinished campaign, because most of its gaps only follow from that.
     """
     gaps = [] if s.red or s.started.state in NOT_ENDED else s.gaps[1 if s.jobs else 0 :]
-    items = [format_message(f"{_capitalize(text.shorten(each))}.") for each in gaps[:NAMED_MAX]]
+    items = [format_message(f"{capitalize(text.shorten(each))}.") for each in gaps[:NAMED_MAX]]
     items += [el("a", f"{len(gaps[NAMED_MAX:]):,} more", href="#tested")] if gaps[NAMED_MAX:] else []
     return el("ul", *(el("li", each) for each in items)) if items else Markup()
 
@@ -151,7 +151,7 @@ def _advise(s: Summary) -> tuple[Markup, str]:
 
     def handle(entry: Entry) -> tuple[Markup, str]:
         command, purpose = text.make_next_command(entry, s)
-        return join(f"{_capitalize(purpose)}: ", link_entry(entry), f" ({text.origin(entry)})."), command
+        return join(f"{capitalize(purpose)}: ", link_entry(entry), f" ({text.origin(entry)})."), command
 
     def say(words: str, command: str = "") -> tuple[Markup, str]:
         return format_message(words), command
@@ -197,7 +197,3 @@ def _find_slowest(s: Summary) -> Outcome | None:
     jobs = [(f"{each.system}: {CONVERGENCE}", each.job) for each in s.convergence]
     jobs += [(f"{each.system}: {OUTAGE.format(each.kind)}", each.job) for each in s.outages]
     return next((job for name, job in jobs if any(each.name == name for each in s.worse)), None)
-
-
-def _capitalize(words: str) -> str:
-    return f"{words[:1].upper()}{words[1:]}"

@@ -8,6 +8,7 @@ from sunder.harness.campaign.catches import Attempt, Score
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.render.page.tested import fold
 from sunder.harness.campaign.triage import Summary
+from sunder.harness.common.wording import capitalize
 from sunder.harness.judging import run_files
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import format_message, table
@@ -23,11 +24,7 @@ LEAD = (
 def summarize(s: Summary) -> Markup:
     said = " ".join(text.describe_catches(each, s) for each in s.catches)
     link = join(" ", el("a", "Its jobs", href=f"#{NAME}")) if any(each.scores for each in s.catches) else None
-    return (
-        join(format_message(said[:1].upper() + said[1:] if len(s.catches) == 1 else said), link)
-        if said
-        else Markup()
-    )
+    return join(format_message(capitalize(said) if len(s.catches) == 1 else said), link) if said else Markup()
 
 
 def render(s: Summary) -> Markup:

@@ -22,7 +22,7 @@ from sunder.harness.results import next_steps, run_folder
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar, draw_bars
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import format_message, heading, labelled, more, table
+from sunder.harness.results.report.parts import folded_list, format_message, heading, labelled, table
 from sunder.history.plural import count
 
 JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40
@@ -96,18 +96,14 @@ def _render_goals(kind: str, counts: Counter[str]) -> Iterator[Markup]:
     yield heading(
         coverage.KINDS[kind], f"({'in how many jobs' if counts_jobs else 'how often'} each occurred)"
     )
-    yield _list_goals(reached)
+    yield folded_list(reached, GOALS_SHOWN, "goals")
     if never and kind == coverage.FAILPOINT:
         verb, which = ("was", "it") if len(never) == 1 else ("were", "them")
         said = f"{len(never):,} of {count(len(counts), 'known failpoint')} {verb} not hit. Later jobs prefer {which}."
         yield el("p", said, class_="hint")
     elif never:
-        yield join(el("p", "Never happened in this campaign:", class_="hint"), _list_goals(never))
-
-
-def _list_goals(goals: Sequence[Markup]) -> Markup:
-    shown, rest = goals[:GOALS_SHOWN], goals[GOALS_SHOWN:]
-    return join(el("ul", *shown, class_="goals"), more(len(rest), el("ul", *rest, class_="goals")))
+        yield el("p", "Never happened in this campaign:", class_="hint")
+        yield folded_list(never, GOALS_SHOWN, "goals")
 
 
 def _describe_outage(outage: Longest) -> dict[str, str]:
