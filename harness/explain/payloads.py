@@ -22,7 +22,6 @@ _HTTP = re.compile(rb"(?s)([A-Z]+ \S+(?= HTTP/1)|HTTP/1\.\d \d+).*?\r\n\r\n")
 _CHUNK = re.compile(rb"([0-9a-f]{1,6})\r\n")
 _BASE64 = re.compile(r'"(?![a-z]+")([A-Za-z0-9+/]{2,}={0,2})"(?!:)')
 _LENGTH = re.compile(rb"(?s)(?=\0\0(?!\0\0)..|(?!\0\0)..\0\0)")
-_BINARY = re.compile(rb"[\0-\x08\x0e-\x1f]")
 _NAMED_MAP = re.compile(rb"(?s)(?:[\x81-\x8f]|\xde\0.)[\xa1-\xbf]\w")
 _SHORT_ARRAY, _SHORT_STRING, VALUES_MAX = 0x90, 0xA0, 16
 _WORD = re.compile(rb"[ -~]{4,}|\w{2,}|(?<=\x01)\w")

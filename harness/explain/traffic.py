@@ -12,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, cached_property
 from itertools import islice
+from operator import attrgetter
 from traceback import format_exception_only
 
 from sunder.harness.common.wording import cut
@@ -76,9 +77,7 @@ class Traffic:
         )
 
     def between(self, start_ns: int, end_ns: int) -> range:
-        def time(event: Event) -> int:
-            return event.at_ns
-
+        time = attrgetter("at_ns")
         return range(
             bisect_left(self.events, start_ns, key=time), bisect_right(self.events, end_ns, key=time)
         )

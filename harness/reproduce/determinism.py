@@ -9,7 +9,6 @@ The second process uses another hash seed and other memory addresses, so a resul
 import gc
 import math
 import os
-import pkgutil
 import random
 import secrets
 import sys
@@ -22,14 +21,12 @@ from msgspec.structs import replace
 from sunder.checkers.obligations import HARNESS, decide
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.common import progress
+from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce.executor import Build, NoAnswer, Task, Worker
-
-EXECUTE = "sunder.harness.config.build:run_settings"
-"""The function with which other processes run a test, as `module:function`."""
 
 SAME = "same"
 EXCERPT_CHARACTERS = 160
@@ -107,9 +104,6 @@ class SecondRun(Task, frozen=True, kw_only=True):
 
     answer = dict[str, str]
 
-    execute: str
-    """The function that runs a test, as `module:function`."""
-
     @property
     def seconds_max(self) -> float:
         return math.inf  # the first run has ended, and the caller can stop this one
@@ -117,7 +111,7 @@ class SecondRun(Task, frozen=True, kw_only=True):
     def run(self) -> dict[str, str]:
         gc.disable()  # the worker collects garbage only between runs
         blocks = scattered_memory(random.Random(os.environ.get(HASH_SEED)))
-        result = pkgutil.resolve_name(self.execute)(self.settings)
+        result = run_settings(self.settings)
         del blocks
         return digest(result)
 
@@ -125,8 +119,7 @@ class SecondRun(Task, frozen=True, kw_only=True):
 class SecondProcess:
     """Repeats runs in a second process, which is started when it is first needed."""
 
-    def __init__(self, execute: str = EXECUTE) -> None:
-        self.execute = execute
+    def __init__(self) -> None:
         self._hash_seed = str(secrets.randbelow(HASH_SEEDS))
         self._worker = Worker()
 
@@ -137,7 +130,7 @@ class SecondProcess:
 
     def compare(self, result: Result, settings: Settings) -> str:
         """Repeats a finished run. Returns SAME, or a sentence about the first difference."""
-        task = SecondRun(settings=settings, execute=self.execute)
+        task = SecondRun(settings=settings)
         other = self._worker.run(task, Build(variables={HASH_SEED: self._hash_seed}))
         if isinstance(other, NoAnswer):
             return f"the second run did not finish: {other.message}"

@@ -54,7 +54,7 @@ class Runner(msgspec.Struct, frozen=True):
             schedule = replay.schedule
         if number or replay.world.simulated or not replay.repeats_from_seed:
             return self.play(schedule, number)
-        result = self._execute(None, saves=self.saves)
+        result = self._execute(None)
         has_failpoints = any(isinstance(each.fault, AtFailpoint) for each in schedule.faults)
         if not has_failpoints or _is_identical(result, source) or has_same_anomaly(result, source):
             return result
@@ -66,11 +66,11 @@ class Runner(msgspec.Struct, frozen=True):
         world = self.replay.world
         seeded = world.repeat(schedule, number)
         if not world.simulated:
-            return self._execute(seeded, saves=self.saves)
+            return self._execute(seeded)
         # The simulator runs in this process, so a stranger's schedule must not take all its memory or time.
         try:
             with self.allowed.memory(), at_most(self.seconds_max, counts_cpu=True):
-                result = self._execute(seeded, saves=False)
+                result = self._execute(seeded)
         except TimeIsUp:
             stopped = f"{self.replay.source.name} was stopped after {self.seconds_max:g} s"
             raise UsageError(f"{stopped}, so it has no verdict: raise --time") from None
@@ -78,9 +78,9 @@ class Runner(msgspec.Struct, frozen=True):
             raise MemoryError
         return result
 
-    def _execute(self, schedule: Schedule | None, *, saves: bool) -> Result:
+    def _execute(self, schedule: Schedule | None) -> Result:
         test = build_test(self.replay.settings, schedule)
-        if not saves:
+        if test.world.simulated or not self.saves:
             with self.watch() as progress:
                 return execution.run(test, progress=progress, keeps_evidence=test.world.pins_choices)
         recording = Recording.begin(self.replay.settings, repeats="replay")

@@ -237,8 +237,7 @@ def point_latest(runs: Path, folder: Path) -> None:
     if latest.exists() and not latest.is_symlink():
         return
     temporary = runs / f".{run_files.LATEST}-{os.getpid()}"
-    with contextlib.suppress(FileNotFoundError):
-        temporary.unlink()
+    temporary.unlink(missing_ok=True)
     temporary.symlink_to(folder.relative_to(runs), target_is_directory=True)
     temporary.replace(latest)
 

@@ -113,12 +113,10 @@ class Rows:
             text = (
                 f"shows {values} to sunder's probe" if op.f == "replica" else f"returns {values} to a {op.f}"
             )
-            yield self._at(op.end_ns, Row(at_ns=op.end_ns, node=op.node or "", text=text, kind="witness"))
+            yield self._add_copies(Row(at_ns=op.end_ns, node=op.node or "", text=text, kind="witness"))
         if subject.lacking and subject.seen is None:
             text = f"still lacks {subject.name or 'a write'}"
-            yield self._at(
-                subject.end_ns, Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness")
-            )
+            yield self._add_copies(Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness"))
 
     def _word_faults(self, rows: Sequence[Row], end_ns: int, mistake: Mistake) -> Iterator[Row]:
         """Names the faults between the write and the last event of the mistake, on the nodes that have lanes."""
@@ -130,12 +128,12 @@ class Rows:
         own = sorted((each for each in during if nodes & {*each.effects}), key=_find_end_ns)
         for each in own[-FAULTS_MAX:]:
             row = Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault", fault_line=each.line)
-            yield self._at(each.start_ns, row)
+            yield self._add_copies(row)
             if not each.instant and (healed_ns := _find_end_ns(each)) <= rows[-1].at_ns:
-                yield self._at(healed_ns, replace(row, at_ns=healed_ns, text=f"end of {each.label}"))
+                yield self._add_copies(replace(row, at_ns=healed_ns, text=f"end of {each.label}"))
 
-    def _at(self, at_ns: int, row: Row) -> Row:
-        copies = self._list_copies(self.trail.lanes.find_state(at_ns))
+    def _add_copies(self, row: Row) -> Row:
+        copies = self._list_copies(self.trail.lanes.find_state(row.at_ns))
         return replace(row, before=copies, after=copies)
 
     def _list_copies(self, state: Mapping[str, Held]) -> dict[str, Copy]:

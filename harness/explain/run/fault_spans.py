@@ -116,19 +116,6 @@ def read_faults(history: History, operations: Sequence[Operation]) -> list[Fault
     return [_span(history, o, doubts) for o in faults if o.f not in harmless]
 
 
-def during(faults: Sequence[FaultSpan], proof: Sequence[Operation], heal: int) -> list[FaultSpan]:
-    """Returns the faults that were active between the first and the last operation of a proof.
-
-    `heal` is the history line at which all faults were healed. If the proof has operations after this line, returns all
-    faults that were active between the first operation of the proof and this line, because each may be the cause.
-    """
-    before = [o for o in proof if o.index < heal]
-    if not before:
-        return []
-    end = heal if len(before) < len(proof) else max((o.complete or o.invoke).index for o in before)
-    return [f for f in faults if f.injected and f.start <= end and f.end >= before[0].index]
-
-
 def _of_another_tool(events: Sequence[Op]) -> list[FaultSpan]:
     """Finds the faults among the nemesis operations that another tool recorded.
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import find_checker
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.common.wording import cut, duration, join_items, mapping, plain
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
@@ -83,7 +83,7 @@ def render(
     began = environment.get("began_ns")
     lines = log_lines.read(logs, began if isinstance(began, int) else None, run.witness_times_ns)
     own = [pair for v in verdicts for pair in find_checker(v.checker).describe(v).items()]
-    worst = shown[0] if shown and shown[0][0].fails and result.verdict is Valid.INVALID else None
+    worst = shown[0][1] if shown and shown[0][0].fails and result.verdict is Valid.INVALID else None
     commands = [*steps]
     if command and all(each.command != command for each in steps):
         commands.append(Step("Run the same test with the same seed", command))
@@ -91,7 +91,7 @@ def render(
     explained = Markup()
     if worst and not run.malformed:
         others = [anomaly for verdict, anomaly in shown[1:] if verdict.fails]
-        keep(found := explanation.explain(run, worst[1], lines.lines, evidence, others))
+        keep(found := explanation.explain(run, worst, lines.lines, evidence, others))
         first = [
             *(("needs", text) for text in found.needs[:1] if found.needs_fault),
             *(("clue", text) for text in found.clues[:2]),
@@ -106,7 +106,7 @@ def render(
         "Why": explained,
         "Summary": join(_summary(result, run, environment, commands[1:]), measured),
         "Siblings": _siblings(history) if result.verdict is Valid.VALID else Markup(),
-        "Timeline": _timeline(run, [a for _, a in shown], lines),
+        "Timeline": _timeline(run, lines),
         "Faults": sections.faults(
             run.faults,
             history.header.families,
@@ -143,21 +143,21 @@ def render(
         result.verdict,
         f"{result.verdict.replace('-', ' ')}: {title}",
         body,
-        {**_data(run, [a for _, a in shown], samples), "leaders": _leaders(run, evidence)},
+        _data(run, samples, evidence),
         styles=STYLES,
         scripts=SCRIPTS,
     )
 
 
-def _verdict(result: Result, worst: tuple[Verdict, Anomaly] | None, subject: str) -> Markup:
+def _verdict(result: Result, worst: Anomaly | None, subject: str) -> Markup:
     """Says what broke. The witness must fit below it on a phone, so all else is in the summary."""
     checker = result.subject
     headline = result.reason.removeprefix(f"{checker}: ")
     claim, sabotage = "", explain_sabotage(result.history.header.config.get(SABOTAGE))
     headline = headline.removesuffix(f" {sabotage}.")
     if worst:
-        checker, headline = worst[0].checker, _short(worst[1])
-        claims = (each.claim for each in result.obligations if each.name == worst[1].obligation)
+        checker, headline = worst.checker, _short(worst)
+        claims = (each.claim for each in result.obligations if each.name == worst.obligation)
         claim = next(claims, find_checker(checker).claim)
     by = join(*(el("span", each, class_="by") for each in (checker, subject) if each))
     return el(
@@ -295,7 +295,7 @@ def _siblings(history: History) -> Markup:
     return titled_section("Siblings", lead, life_diagram.draw(life)) if life else Markup()
 
 
-def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) -> Markup:
+def _timeline(run: RunData, logs: log_lines.Logs) -> Markup:
     if not len(run.clients) and not run.aside:
         return titled_section("Timeline", "There are no operations to show.")
     lead = (
@@ -318,14 +318,14 @@ def _timeline(run: RunData, anomalies: Sequence[Anomaly], logs: log_lines.Logs) 
         lead,
         el("div", class_="stack", data_stack="run"),
         el("noscript", el("p", no_script, class_="notice")),
-        sections.outside_logs(run, anomalies[0], logs) if anomalies else None,
+        sections.outside_logs(run, run.anomalies[0], logs) if run.anomalies else None,
     )
 
 
-def _data(run: RunData, anomalies: Sequence[Anomaly], samples: Sequence[Sample]) -> dict[str, Any]:
+def _data(run: RunData, samples: Sequence[Sample], evidence: Evidence) -> dict[str, Any]:
     """Returns the data of all charts. Times are in microseconds."""
-    keys = [None if (key := run.key(a)) is None else plain(key, 80) for a in anomalies]
-    windows = [run.view(a) for a in anomalies]
+    keys = [None if (key := run.key(a)) is None else plain(key, 80) for a in run.anomalies]
+    windows = [run.view(a) for a in run.anomalies]
     rows = run.clients if run.selected is None else run.clients.take(run.selected.rows)
     operations = client_operations.pack_operations(
         rows, windows, {*filter(None, keys)}, is_part=run.selected is not None
@@ -347,6 +347,7 @@ def _data(run: RunData, anomalies: Sequence[Anomaly], samples: Sequence[Sample])
         "injected": sum(f.injected for f in run.faults),
         "verified": sum(f.verified for f in run.faults),
         "marks": marks[:MARKS_MAX],
+        "leaders": [(ns // 1_000, node) for ns, node in explanation.list_leaders(run, evidence)[:MARKS_MAX]],
         "charts": nodes.charts(run.history, run.timeline, samples),
         "metrics": metrics.charts(samples),
         "anomalies": [
@@ -364,13 +365,9 @@ def _data(run: RunData, anomalies: Sequence[Anomaly], samples: Sequence[Sample])
                     for i, o in enumerate(run.witness(a), 1)
                 ],
             }
-            for a, key, (start_ns, end_ns) in zip(anomalies, keys, windows, strict=True)
+            for a, key, (start_ns, end_ns) in zip(run.anomalies, keys, windows, strict=True)
         ],
     }
-
-
-def _leaders(run: RunData, evidence: Evidence) -> list[tuple[int, str]]:
-    return [(at_ns // 1_000, node) for at_ns, node in explanation.list_leaders(run, evidence)[:MARKS_MAX]]
 
 
 def _coarse(run: RunData) -> dict[str, Any] | None:

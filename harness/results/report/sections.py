@@ -382,18 +382,11 @@ def evidence(verdicts: Sequence[Verdict]) -> Markup:
     return titled_section("Evidence", "The raw figures of each checker.", *folded) if folded else Markup()
 
 
-class _Dumper(yaml_text.DUMPER):
-    """Writes repeated values in full, without YAML aliases."""
-
-    def ignore_aliases(self, data: Any) -> bool:
-        return True
-
-
 def _render_yaml(value: Mapping[str, Any]) -> Markup:
-    """Shows values as YAML, which is easy to read."""
+    """Shows values as YAML, which is easy to read. It has no aliases, because `to_builtins` copies each list and dict."""
     written = yaml.dump(
         all_printable(msgspec.to_builtins(value)),
-        Dumper=_Dumper,
+        Dumper=yaml_text.DUMPER,
         default_flow_style=None,
         sort_keys=False,
         allow_unicode=True,

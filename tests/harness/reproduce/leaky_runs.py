@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 import uuid
 from collections.abc import Callable
+from unittest.mock import patch
 
 from sim_toy import SECOND, Toy, ask, play, world
 
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Recorded, Result
+from sunder.harness.reproduce import determinism
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
 from sunder.nemeses.schedule import Schedule
@@ -78,3 +80,9 @@ def execute(settings: Settings) -> Result:
         repeated=Schedule(),
         seed=seed,
     )
+
+
+class LeakyRun(determinism.SecondRun, frozen=True, kw_only=True):
+    def run(self) -> dict[str, str]:
+        with patch.object(determinism, "run_settings", execute):
+            return super().run()

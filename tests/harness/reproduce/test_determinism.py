@@ -10,13 +10,14 @@ from pathlib import Path
 import msgspec
 import pytest
 from commands import TESTS, python
-from leaky_runs import LOUD, NOTED, execute
+from leaky_runs import LOUD, NOTED, LeakyRun, execute
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.common import exits
 from sunder.harness.config.settings import Settings
+from sunder.harness.reproduce import determinism
 from sunder.harness.reproduce.determinism import SAME, SecondProcess, add_verdict
 
 PATH = os.pathsep.join(
@@ -26,8 +27,9 @@ PATH = os.pathsep.join(
 
 @pytest.fixture(scope="module")
 def second() -> Generator[SecondProcess]:
-    with pytest.MonkeyPatch.context() as patch, closing(SecondProcess("leaky_runs:execute")) as made:
+    with pytest.MonkeyPatch.context() as patch, closing(SecondProcess()) as made:
         patch.setenv("PYTHONPATH", PATH)
+        patch.setattr(determinism, "SecondRun", LeakyRun)
         yield made
 
 
@@ -63,9 +65,13 @@ def test_a_checker_with_a_random_order_is_noticed(second: SecondProcess) -> None
 
 
 @pytest.mark.slow
-def test_a_second_process_that_crashes_is_reported_with_its_last_output() -> None:
+def test_a_second_process_that_crashes_is_reported_with_its_last_output(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     settings = Settings(workload="nothing", seed=1)
-    found = SecondProcess("no_such_room:execute").compare(execute(settings), settings)
+    monkeypatch.setattr(determinism, "SecondRun", LeakyRun)
+    monkeypatch.setattr(LeakyRun, "__module__", "no_such_room")
+    found = SecondProcess().compare(execute(settings), settings)
     assert found.startswith("the second run did not finish: ") and "No module named 'no_such_room'" in found
 
 
