@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.records import Commit
 from sunder.harness.common import own_code, scratch, screen
-from sunder.harness.common.building import BuildFailed, make_environment, run_build
+from sunder.harness.common.building import BuildFailed, git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_text
 from sunder.harness.config import configuration, plugins
@@ -333,21 +333,6 @@ def explain(problem: Exception) -> str:
     is_git = isinstance(problem, subprocess.CalledProcessError)
     text = f"git failed: {problem.stderr.decode(errors='replace')}" if is_git else str(problem)
     return " ".join(text.replace("\n", ": ", not is_git).split())
-
-
-def git(folder: Path, *words: str, check: bool = True, text: str = "") -> str:
-    """Runs git in a folder, and returns its output. `text` is its input."""
-    done = subprocess.run(
-        # A repository from an untrusted archive may set `core.fsmonitor` to a command, which git would run.
-        ["git", "-c", "core.fsmonitor=", *words],
-        cwd=folder,
-        env=make_environment(),
-        check=check,
-        capture_output=True,
-        input=text.encode(errors="surrogateescape"),
-    )
-    # A change can contain any bytes, so don't let Python convert the ends of lines or refuse other encodings.
-    return done.stdout.decode(errors="surrogateescape").strip("\n")
 
 
 def forge_of(remote: str) -> str:

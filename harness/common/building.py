@@ -1,4 +1,4 @@
-"""Runs the command that builds the user's database."""
+"""Runs git, and the command that builds the user's database."""
 
 import os
 import signal

@@ -110,7 +110,7 @@ class Case:
     def list_faults(self, start_ns: int, end_ns: int, node: str = "") -> list[FaultSpan]:
         """Returns the faults that were active in a period, on one node or on any."""
         own = (each for each in self.faults if not node or node in each.effects)
-        return [each for each in own if each.start_ns <= end_ns and _find_end_ns(each, node) >= start_ns]
+        return [each for each in own if each.start_ns <= end_ns and each.find_last_ns(node) >= start_ns]
 
     def list_writes(self, key: object) -> list[Operation]:
         """Returns the puts, compare-and-sets and deletes of a key that may have taken effect before the witness ends."""
@@ -203,8 +203,3 @@ def _read_lines(events: Sequence[Event]) -> Iterator[Line]:
             for line in whole:
                 text = COLOR.sub("", line[:LINE_BYTES_MAX].decode(errors="replace"))
                 yield Line(each.at_ns, each.node, log_lines.strip_time(each.node, text))
-
-
-def _find_end_ns(fault: FaultSpan, node: str) -> int:
-    end_ns = fault.find_end_ns(node)
-    return end_ns if end_ns is not None else fault.start_ns if fault.instant else NEVER

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from sunder.harness.common import own_code
-from sunder.harness.common.building import make_environment
+from sunder.harness.common.building import git
 from sunder.harness.common.processes import count_cores
 from sunder.harness.config import plugins
 from sunder.harness.config.project.place import is_project_file
@@ -148,25 +148,14 @@ def revision() -> str | None:
 def find_revision(folder: Path) -> str | None:
     """Returns the commit of a checkout, or None without one. If tracked files have changed, DIRTY and a hash follow."""
 
-    def git(*words: str) -> bytes:
-        command = ["git", "-c", "core.fsmonitor=", *words]
-        return subprocess.check_output(command, cwd=folder, env=make_environment(), stderr=subprocess.DEVNULL)
-
+    code = (":/", *(f":/!{each}" for each in NO_CODE))
     try:
-        commit = git("rev-parse", "--short=12", "HEAD").decode().strip()
-        changes = git(
-            "diff-index",
-            "-p",
-            "--full-index",
-            "--submodule=diff",
-            "HEAD",
-            "--",
-            ":/",
-            *(f":/!{each}" for each in NO_CODE),
-        )
+        commit = git(folder, "rev-parse", "--short=12", "HEAD")
+        changes = git(folder, "diff-index", "-p", "--full-index", "--submodule=diff", "HEAD", "--", *code)
     except (OSError, subprocess.CalledProcessError):
         return None
-    return f"{commit}{DIRTY}-{hashlib.sha256(changes).hexdigest()[:6]}" if changes else commit
+    digest = hashlib.sha256(f"{changes}\n".encode(errors="surrogateescape")).hexdigest()
+    return f"{commit}{DIRTY}-{digest[:6]}" if changes else commit
 
 
 def describe_revision(revision: str) -> str:

@@ -18,12 +18,12 @@ from sunder.harness.campaign import old_runs, projects
 from sunder.harness.campaign.budget import Budget, Deadline
 from sunder.harness.campaign.commits import on_commit
 from sunder.harness.campaign.config import budget_of
-from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository, git
+from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository
 from sunder.harness.campaign.small_runs import repeat_whole_run
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
-from sunder.harness.common.building import BuildFailed, run_build
+from sunder.harness.common.building import BuildFailed, git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.objects import make_test

@@ -124,12 +124,12 @@ class Rows:
         end_ns = max([end_ns, *(trail.lanes.events[at].at_ns for at in mistake.others)])
         begin_ns = min(end_ns, trail.first_record.at_ns if trail.first_record else rows[0].at_ns)
         nodes = {*trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
-        during = (each for each in self.faults if each.start_ns <= end_ns and _find_end_ns(each) >= begin_ns)
-        own = sorted((each for each in during if nodes & {*each.effects}), key=_find_end_ns)
+        during = (each for each in self.faults if each.start_ns <= end_ns and each.find_last_ns() >= begin_ns)
+        own = sorted((each for each in during if nodes & {*each.effects}), key=FaultSpan.find_last_ns)
         for each in own[-FAULTS_MAX:]:
             row = Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault", fault_line=each.line)
             yield self._add_copies(row)
-            if not each.instant and (healed_ns := _find_end_ns(each)) <= rows[-1].at_ns:
+            if not each.instant and (healed_ns := each.find_last_ns()) <= rows[-1].at_ns:
                 yield self._add_copies(replace(row, at_ns=healed_ns, text=f"end of {each.label}"))
 
     def _add_copies(self, row: Row) -> Row:
@@ -141,12 +141,8 @@ class Rows:
         return {**{node: "unknown" for node in nodes if node not in state}, **self.trail.list_copies(state)}
 
     def _list_disturbed(self, at_ns: int) -> tuple[str, ...]:
-        active = (each for each in self.faults if each.start_ns <= at_ns < _find_end_ns(each))
+        active = (each for each in self.faults if each.start_ns <= at_ns < each.find_last_ns())
         nodes = {
             node for each in active for node in each.effects if at_ns < (each.find_end_ns(node) or NEVER)
         }
         return tuple(sorted(nodes))
-
-
-def _find_end_ns(fault: FaultSpan) -> int:
-    return fault.healed_ns if fault.healed_ns is not None else fault.start_ns if fault.instant else NEVER

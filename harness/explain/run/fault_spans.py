@@ -103,6 +103,11 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
         """Returns when the fault ended on one node. None if it never did."""
         return self.earlier_ns.get(node, self.healed_ns)
 
+    def find_last_ns(self, node: str = "") -> int:
+        """Returns until when the fault was active, on one node or on any. NEVER if it lasted until the end."""
+        end_ns = self.find_end_ns(node)
+        return end_ns if end_ns is not None else self.start_ns if self.instant else NEVER
+
 
 def read_faults(history: History, operations: Sequence[Operation]) -> list[FaultSpan]:
     """Returns all faults, in the order in which they were requested."""
