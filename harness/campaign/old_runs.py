@@ -45,14 +45,11 @@ def list_other_entries(run: Path, failure: Failure) -> dict[str, str]:
     """
     found: dict[str, str] = {}
     for folder, job in _find_campaigns(run):
-        with suppress(UsageError, log.NotWritten), log.open_log(folder) as opened:
-            for entry in _list_entries(opened):
-                is_alone = any(
-                    not failure.is_among(dict(r.job.failures), Same.SYMPTOM) for r in entry.all_runs
-                )
-                is_other = not _has_run(entry, job, failure) and (is_alone or entry.needs is not None)
-                if is_other and entry.is_failure and not entry.is_closed:
-                    found.setdefault(entry.failure.symptom, entry.id)
+        for entry in _read_entries(folder):
+            is_alone = any(not failure.is_among(dict(r.job.failures), Same.SYMPTOM) for r in entry.all_runs)
+            is_other = not _has_run(entry, job, failure) and (is_alone or entry.needs is not None)
+            if is_other and entry.is_failure and not entry.is_closed:
+                found.setdefault(entry.failure.symptom, entry.id)
     return found
 
 
@@ -60,14 +57,13 @@ def list_companions(run: Path, failure: Failure) -> dict[Path, list[Failure]]:
     """Returns the other failures that the runs of an entry have shown, by the folder of the shortest run with each."""
     found, seen = defaultdict[Path, list[Failure]](list), {failure.symptom}
     for folder, job in _find_campaigns(run):
-        with suppress(UsageError, log.NotWritten), log.open_log(folder) as opened:
-            entries = (each for each in _list_entries(opened) if _has_run(each, job, failure))
-            jobs = (each.job for entry in entries for each in entry.all_runs)
-            saved = (each for each in jobs if (folder / each.run / run_files.SETTINGS).is_file())
-            for own in sorted(saved, key=lambda each: each.seconds):
-                for other in (each for each, _ in own.failures if each.symptom not in seen):
-                    seen.add(other.symptom)
-                    found[folder / own.run].append(other)
+        entries = (each for each in _read_entries(folder) if _has_run(each, job, failure))
+        jobs = (each.job for entry in entries for each in entry.all_runs)
+        saved = (each for each in jobs if (folder / each.run / run_files.SETTINGS).is_file())
+        for own in sorted(saved, key=lambda each: each.seconds):
+            for other in (each for each, _ in own.failures if each.symptom not in seen):
+                seen.add(other.symptom)
+                found[folder / own.run].append(other)
     return found
 
 
@@ -87,6 +83,13 @@ def _has_run(entry: Entry, job: str, failure: Failure) -> bool:
 def _list_entries(opened: log.Log) -> list[Entry]:
     file = opened.find_notes()
     return list_entries(opened.records, notes.read(file) if file else {}) if opened.records else []
+
+
+def _read_entries(campaign: Path) -> list[Entry]:
+    """Returns none if the log is damaged or from another release, or if the disk is full."""
+    with suppress(UsageError, log.NotWritten), log.open_log(campaign) as opened:
+        return _list_entries(opened)
+    return []
 
 
 def find_deletable(root: Path, keep: int) -> Iterator[Path]:
@@ -124,11 +127,7 @@ def _walk(root: Path) -> tuple[list[Path], list[Path]]:
 
 
 def _list_closed_runs(campaign: Path) -> set[Path]:
-    try:
-        with log.open_log(campaign) as opened:
-            entries = _list_entries(opened)
-    except (UsageError, log.NotWritten):
-        return set()  # keep everything: the log is damaged or from another release, or the disk is full
+    entries = _read_entries(campaign)
     closed = {run.job.run for each in entries if each.is_closed for run in each.all_runs}
     still_open = {run.job.run for each in entries if not each.is_closed for run in each.all_runs}
     return {campaign / each for each in closed - still_open}

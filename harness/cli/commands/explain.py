@@ -2,7 +2,7 @@
 
 import dataclasses
 import os
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator
 from contextlib import contextmanager, nullcontext, suppress
 from functools import cache
 from pathlib import Path
@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.registry import CHECKERS
-from sunder.checkers.verdict import Anomaly, Valid, Verdict
+from sunder.checkers.verdict import Anomaly, Valid
 from sunder.harness.cli.commands.check import note_remarks, progress_on
 from sunder.harness.cli.options import (
     FILE,
@@ -45,7 +45,6 @@ from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_
 from sunder.harness.judging.result import Result
 from sunder.harness.results import next_steps, recording, run_folder, shrunk_runs
 from sunder.harness.results.run_folder import SavedRun
-from sunder.history.history import History
 from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
@@ -99,14 +98,13 @@ def explain(
     is_run = (place if place.is_dir() else place.parent).joinpath(run_files.SETTINGS).is_file()
     saved = _adopt(run_folder.read_run(place), own) if is_run else None
 
-    def check(place: Path) -> tuple[Result, list[tuple[Verdict, Anomaly]]]:
+    def check(place: Path) -> Result:
         names = checkers or (saved.settings.checkers if saved else None) or ()
         with allowed.history():
-            result = check_file(place, names, reading, partial=partial, allowed=allowed, progress=progress_on)
-        found = ((v, a) for v in result.checks for a in v.anomalies)
-        return result, sorted(found, key=lambda each: not each[0].judged)
+            return check_file(place, names, reading, partial=partial, allowed=allowed, progress=progress_on)
 
-    result, found = check(place)
+    result = check(place)
+    found = _list_anomalies(result)
     code = exits.OF[result.verdict]
     if not found:
         note_remarks(path, result)
@@ -115,28 +113,29 @@ def explain(
         return code
     if number is not None and not 1 <= number <= len(found):
         raise UsageError(f"there is no anomaly {number}: {path} has anomalies 1 to {len(found)}")
-    chosen = number - 1 if number else _choose(saved, found)
-    subject, small = _Subject.of(saved, found, chosen, result), None
+    chosen = number - 1 if number else shrunk_runs.choose_anomaly(saved.environment if saved else {}, found)
+    subject, small = _Subject(saved, result, found[chosen]), None
     if saved and not (number or checkers or _is_capsule(saved)):
         small = shrunk_runs.find(saved, Failure.of(saved.settings.system, subject.anomaly))
-    if small and (checked := check(small.folder))[1]:
-        subject = _Subject.of(_adopt(small, own), checked[1], _choose(small, checked[1]), checked[0])
+    if small and (shown := _list_anomalies(checked := check(small.folder))):
+        anomaly = shown[shrunk_runs.choose_anomaly(small.environment, shown)]
+        subject = _Subject(_adopt(small, own), checked, anomaly)
     page = _investigate(subject, own, allowed, seconds, is_asked=bool(budget and seconds))
     note_remarks(path, result)
     if sabotage := explain_sabotage(result.history.header.config.get(SABOTAGE)):
         screen.note(sabotage)
     where = os.path.relpath(small.folder) if small and subject.saved is not saved else None
     if as_json:
-        named = {"checker": subject.verdict.checker, "kind": subject.anomaly.kind, "small_run": where}
+        named = {"checker": subject.anomaly.checker, "kind": subject.anomaly.kind, "small_run": where}
         screen.json(named | msgspec.to_builtins(page))
         return code
     if where:
         screen.lines(f"This explains the small run {where}. For the whole run, add `--anomaly {chosen + 1}`.")
-    screen.prose(f"{chosen + 1}  {_name(subject.verdict, subject.anomaly)}")
+    screen.prose(f"{chosen + 1}  {_name(subject.result, subject.anomaly)}")
     screen.lines("\n".join(explanation.write_text(page)))
     others = [] if number or where else [(i, each) for i, each in enumerate(found, 1) if i != chosen + 1]
     for i, other in others[:OTHERS_MAX]:
-        screen.prose(f"{i}  {_name(*other)}")
+        screen.prose(f"{i}  {_name(result, other)}")
     if more := len(others[OTHERS_MAX:]):
         screen.prose(f"and {count(more, 'more anomaly', 'more anomalies')}")
     return code
@@ -146,18 +145,8 @@ class _Subject(NamedTuple):
     """The anomaly to explain, and its run."""
 
     saved: SavedRun | None
-    verdict: Verdict
+    result: Result
     anomaly: Anomaly
-    history: History
-    others: list[Anomaly]
-    """The other anomalies that make the run invalid."""
-
-    @staticmethod
-    def of(
-        saved: SavedRun | None, found: Sequence[tuple[Verdict, Anomaly]], chosen: int, result: Result
-    ) -> "_Subject":
-        others = [anomaly for at, (verdict, anomaly) in enumerate(found) if verdict.fails and at != chosen]
-        return _Subject(saved, *found[chosen], result.history, others)
 
 
 def _investigate(
@@ -169,7 +158,7 @@ def _investigate(
     with allowed.history(), allowed.step("explain"):
         explain_with = _prepare(subject)
         page = explain_with(evidence)
-    if not (saved and subject.verdict.fails):
+    if not (saved and subject.anomaly in subject.result.anomalies):
         return page
     if not (is_asked or _may_run_unasked(saved)):
         is_missing = page.moment and not page.stacks
@@ -189,7 +178,7 @@ def _investigate(
                 evidence = _add_needs(saved, evidence, subject, own, seconds, allowed)
         if evidence is not known:
             with _saving(saved):
-                recording.renew_report(saved, subject.history)
+                recording.renew_report(saved, subject.result.history)
     with allowed.history(), allowed.step("explain"):
         return page if evidence is known else explain_with(evidence)
 
@@ -202,14 +191,14 @@ def _adopt(saved: SavedRun, own: dict[str, Any]) -> SavedRun:
     return replace(saved, settings=replace(configuration.override(saved.settings, chosen), withheld=withheld))
 
 
-def _choose(saved: SavedRun | None, found: Sequence[tuple[Verdict, Anomaly]]) -> int:
-    return shrunk_runs.choose_anomaly(saved.environment, [each for _, each in found]) if saved else 0
+def _list_anomalies(result: Result) -> list[Anomaly]:
+    """Unlike `Result.anomalies`, includes those that are only measured. They come last."""
+    return [each for v in sorted(result.checks, key=lambda v: not v.judged) for each in v.anomalies]
 
 
-def _name(verdict: Verdict, anomaly: Anomaly) -> str:
-    return (
-        f"{verdict.checker}/{anomaly.kind}{'' if verdict.judged else ' (measured only)'}: {anomaly.message}"
-    )
+def _name(result: Result, anomaly: Anomaly) -> str:
+    note = "" if anomaly in result.anomalies else " (measured only)"
+    return f"{anomaly.checker}/{anomaly.kind}{note}: {anomaly.message}"
 
 
 def _is_capsule(saved: SavedRun) -> bool:
@@ -316,12 +305,13 @@ def _saving(saved: SavedRun) -> Generator[None]:
 
 def _prepare(subject: _Subject) -> Callable[[Evidence], Explanation]:
     """First finds out which operations the proof needs, unless the checker has done that."""
-    saved, verdict, anomaly, history, others = subject
-    if not (verdict.judged and anomaly.without):
+    saved, result, anomaly = subject
+    history, others = result.history, [each for each in result.anomalies if each is not anomaly]
+    if not (anomaly in result.anomalies and anomaly.without):
         from sunder.checkers.witness.minimal_witness import Examination
         from sunder.checkers.witness.subhistory import Source
 
-        anomaly = Examination(Source(history), CHECKERS[verdict.checker]()).of(anomaly)
+        anomaly = Examination(Source(history), CHECKERS[anomaly.checker]()).of(anomaly)
     run, began = RunData(history, [anomaly, *others]), saved and saved.environment.get("began_ns")
     texts = run_folder.list_logs(saved.folder) if saved else {}
     logs = log_lines.read(texts, began if isinstance(began, int) else None, run.witness_times_ns)

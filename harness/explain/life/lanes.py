@@ -161,12 +161,6 @@ class Lanes:
                     found.setdefault(name_version(version), (moment, version))
         return found
 
-    def write_values(self, record: Record, first: Sequence[Any] = ()) -> str:
-        names = [name_version(each) for each in record.versions]
-        if len(names) > VALUES_MAX:
-            names.sort(key=lambda each: each not in first)
-        return join_items([plain(each, 20) for each in names], VALUES_MAX) or "nothing"
-
     def write_clock(self, record: Record) -> str:
         """Returns a vector clock, as in `{a:2 b:1}`. Actors get letters in order of time, unless they are too many."""
         entries = [self.write_dot(actor, counter) for actor, counter, _ in record.clock[: 10 * ENTRIES_MAX]]
@@ -178,9 +172,6 @@ class Lanes:
     def write_dot(self, actor: int, counter: int) -> str:
         high, low = divmod(len(self._letters), len(ascii_lowercase))
         return f"{self._letters.setdefault(actor, ascii_lowercase[low] * (high + 1))}:{counter}"
-
-    def write_record(self, record: Record, first: Sequence[Any] = ()) -> str:
-        return f"{self.write_values(record, first)} {self.write_clock(record)}".rstrip()
 
 
 class Trail:
@@ -252,10 +243,13 @@ class Trail:
         return any(each == target and self.has(hint) for each, hint in held.hints[::-1])
 
     def write_record(self, record: Record) -> str:
-        return self.lanes.write_record(record, (self.subject.value, self.subject.old))
+        return f"{self.write_values(record)} {self.lanes.write_clock(record)}".rstrip()
 
     def write_values(self, record: Record) -> str:
-        return self.lanes.write_values(record, (self.subject.value, self.subject.old))
+        names = [name_version(each) for each in record.versions]
+        if len(names) > VALUES_MAX:
+            names.sort(key=lambda each: each not in (self.subject.value, self.subject.old))
+        return join_items([plain(each, 20) for each in names], VALUES_MAX) or "nothing"
 
 
 def describe_cause(moment: Moment, *, is_exact: bool) -> str:

@@ -108,14 +108,10 @@ def _find_short_clock(trail: Trail) -> Iterator[Mistake]:
 def _find_false_cover(trail: Trail) -> Iterator[Mistake]:
     """Finds a record whose clock covers the write, although nothing in it has replaced the write."""
     value, version, first_record = trail.subject.value, trail.version, trail.first_record
-    for moment in trail.moments if version and first_record else ():
-        if (
-            version
-            and first_record
-            and moment.place > first_record.place
-            and trail.covers(moment.record, value)
-            and not trail.has(moment.record)
-        ):
+    if version is None or first_record is None:
+        return
+    for moment in (each for each in trail.moments if each.place > first_record.place):
+        if trail.covers(moment.record, value) and not trail.has(moment.record):
             dot = trail.lanes.write_dot(version.actor, version.counter)
             said = f"This clock covers the dot {dot} of {trail.subject.name}, but no write in the record had seen {value}."
             yield _blame(trail, moment, said, f"{'loses' if trail.is_loss(moment) else 'covers'} {value}")
