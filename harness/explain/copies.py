@@ -427,11 +427,7 @@ class _Copies:
             if stage == "written" and (early := self._accuse_acknowledgement()):
                 return replace(early, clues=[*early.clues, *clues], events=[*early.events, at])
             return Finding(clues=clues, node=event.node, at_ns=event.at_ns, event=at)
-        restart = (
-            crashes.describe_start(case, event.node, at)
-            if crashes.is_starting(case, event.node, at)
-            else Finding()
-        )
+        restart = crashes.describe_recent_start(case, event.node, at)
         heard = case.traffic.list_heard(event.node, event.at_ns)[-1:] if not restart.clues else []
         return Finding(
             clues=[done, *restart.clues],
@@ -494,7 +490,7 @@ class _Copies:
         }
         shown = [*answer.events]
         if answer.node in starts:
-            restart = crashes.describe_start(self._case, answer.node, at)
+            restart = crashes.describe_start(self._case, starts[answer.node], at)
             clues, shown = [*clues, *restart.clues], [*shown, *restart.events]
         if others := [node for node in starts if node != answer.node]:
             clues.append(f"{', '.join(others)} had restarted since writing it.")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import replace
 from itertools import chain, islice
 
 from sunder.harness.common.wording import clock, cut, join_items
@@ -37,17 +36,13 @@ def find(case: Case) -> Finding:
     at_ns = events[at].at_ns
     what = "exited" if report is None else f"logged `{cut(case.read_line(report), QUOTE_MAX)}`"
     clue = f"{node} {what} at {clock(at_ns)}{'' if None in (report, end) else ', and exited'}."
-    found = Finding(clues=[clue], node=node, at_ns=at_ns, event=at)
-    if is_starting(case, node, at):
-        restart = describe_start(case, node, at)
-        found = replace(found, clues=[clue, *restart.clues], events=restart.events)
+    restart = describe_recent_start(case, node, at)
     heard = [
         *case.traffic.list_requests(node, at_ns)[-1:],
         *case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:],
     ]
-    return replace(
-        found, events=[*found.events, *case.traffic.add_questions(heard), *list_stored(case, node, at)]
-    )
+    shown = [*restart.events, *case.traffic.add_questions(heard), *list_stored(case, node, at)]
+    return Finding(clues=[clue, *restart.clues], node=node, at_ns=at_ns, event=at, events=shown)
 
 
 def list_stored(case: Case, node: str, at: int) -> list[int]:
@@ -79,23 +74,22 @@ def find_start(case: Case, node: str, at: int) -> int | None:
     )
 
 
-def is_starting(case: Case, node: str, at: int) -> bool:
-    """Whether, at the event `at`, the node's process is at most START_NS old and has not sent anything yet."""
+def describe_recent_start(case: Case, node: str, at: int) -> Finding:
+    """Describes the start of the node's process, if it is at most START_NS old at the event `at` and has sent nothing yet."""
     events = case.events
     if (start := find_start(case, node, at)) is None or events[at].at_ns - events[start].at_ns > START_NS:
-        return False
-    return not any(events[each].node == node and case.traffic.is_payload(each) for each in range(start, at))
+        return Finding()
+    has_sent = any(events[each].node == node and case.traffic.is_payload(each) for each in range(start, at))
+    return Finding() if has_sent else describe_start(case, start, at)
 
 
-def describe_start(case: Case, node: str, at: int) -> Finding:
-    """Says after which fault a process has started, and what that fault did to the files that it has opened.
+def describe_start(case: Case, start: int, at: int) -> Finding:
+    """Says after which fault a process has started, and what that fault did to the files that it has opened until `at`.
 
     The events of the result show the last file operations of the previous process. They focus on a damaged file, or
     else on the file that the new process opened last.
     """
-    events = case.events
-    if (start := find_start(case, node, at)) is None:
-        return Finding()
+    events, node = case.events, case.events[start].node
     started = f"Its process had started at {clock(events[start].at_ns)}"
     own = [each for each in range(at) if events[each].node == node]
     exits = [each for each in own if each < start and events[each].kind == "exit"]
@@ -110,8 +104,7 @@ def describe_start(case: Case, node: str, at: int) -> Finding:
         each for each in own if events[each].kind == "loss" and down_ns[0] <= events[each].at_ns <= down_ns[1]
     ]
     lost = {events[each].target for each in losses}
-    damaged = [path for path in reversed(opened) if path in lost]
-    del damaged[FILES_MAX:]
+    damaged = [path for path in reversed(opened) if path in lost][:FILES_MAX]
     for path in damaged:
         hit = [events[each] for each in losses if events[each].target == path]
         size, first = sum(each.size for each in hit), min(each.offset for each in hit)

@@ -45,11 +45,6 @@ def examine(
     for a run without a capture.
     """
     case = Case(run, anomaly, events, lines)
-    return case, _find(case, polls, others)
-
-
-def _find(case: Case, polls: Sequence[Event], others: Sequence[Anomaly]) -> Finding:
-    anomaly = case.anomaly
     if outages.applies(anomaly):
         found = outages.find(case)
     elif anomaly.node and anomaly.at_ns is not None:
@@ -57,7 +52,7 @@ def _find(case: Case, polls: Sequence[Event], others: Sequence[Anomaly]) -> Find
     else:
         found = _follow_value(case, polls)
     is_decided = found.event is not None or found.is_hang or found.clues or found.lacks
-    return found if is_decided or not case.events else replace(found, lacks=[NO_EVENT])
+    return case, found if is_decided or not events else replace(found, lacks=[NO_EVENT])
 
 
 def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) -> Finding:
@@ -94,10 +89,5 @@ def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
     if mistake or (life and (life.rows or life.unknown)):
         lacks = [life.unknown] if life and life.unknown else []
         return Finding(clues=mistake.clues if mistake else (), at_ns=case.end_ns, lacks=lacks, life=life)
-    return replace(_follow_bytes(case), life=life)
-
-
-def _follow_bytes(case: Case) -> Finding:
-    anomaly = case.anomaly
-    answer = answers.find(case) if case.wrong else Finding(node=anomaly.node, at_ns=case.end_ns)
-    return copies.find(case, answer) if case.write and case.events else answer
+    answer = answers.find(case) if case.wrong else Finding(node=case.anomaly.node, at_ns=case.end_ns)
+    return replace(copies.find(case, answer) if case.write and case.events else answer, life=life)

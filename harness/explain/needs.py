@@ -72,10 +72,8 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
     def describe(self, case: Case) -> Iterator[str]:
         spans = {each.line: each for each in case.run.faults}
         for each in [each for each in self.needed if each.line in spans][-LISTED_MAX:]:
-            fault, rate = (
-                spans[each.line],
-                f"{each.failed} of {each.attempts} attempts fail with it, none without",
-            )
+            fault = spans[each.line]
+            rate = f"{each.failed} of {each.attempts} attempts fail with it, none without"
             kill = {True: " or with a kill instead", False: "; a kill is enough", None: ""}[each.needs_loss]
             yield f"It needs {fault.label} at {clock(fault.start_ns)}: {rate}{kill}."
             if each.needs_loss is not False:

@@ -83,18 +83,17 @@ def _find_hang(case: Case, start_ns: int, end_ns: int) -> Finding | None:
     if anomaly.at_ns is not None and events:
         clue = f"{anomaly.node} was still running at {clock(anomaly.at_ns)}."
         return Finding(clues=[clue], node=anomaly.node, at_ns=anomaly.at_ns - 1, is_hang=True)
-    nodes = [anomaly.node] if anomaly.node else case.traffic.nodes
-    silent = [
-        each for node in nodes if (each := _find_silence(case, node, start_ns, end_ns, to_clients=False))
-    ]
-    what = "sent nothing"
-    if not silent:
-        # A node also keeps its clients waiting while it waits for other nodes. So silence towards clients counts only
-        # if exactly one node shows it.
-        silent = [
-            each for node in nodes if (each := _find_silence(case, node, start_ns, end_ns, to_clients=True))
-        ]
-        silent, what = silent if len(silent) == 1 else [], "answered no client"
+
+    def list_silent(*, to_clients: bool) -> list[Silence]:
+        nodes = [anomaly.node] if anomaly.node else case.traffic.nodes
+        found = (_find_silence(case, node, start_ns, end_ns, to_clients=to_clients) for node in nodes)
+        return [each for each in found if each]
+
+    silent, what = list_silent(to_clients=False), "sent nothing"
+    # A node also keeps its clients waiting while it waits for other nodes. So silence towards clients counts only
+    # if exactly one node shows it.
+    if not silent and len(waited_for := list_silent(to_clients=True)) == 1:
+        silent, what = waited_for, "answered no client"
     if not silent:
         return None
     node, last, unanswered = min(silent, key=lambda each: each.last or 0)

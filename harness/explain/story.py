@@ -220,11 +220,8 @@ class Story:
         row, file = Row(event.at_ns, "disk", event.node, ""), name_file(event.target) or "all files"
         match event.kind:
             case "write":
-                text, remark = (
-                    f"writes {file}: {self._traffic.describe(at) or count(event.size, 'byte')}",
-                    _compare_page(self._events, at),
-                )
-                return replace(row, text=text, remark=remark)
+                content = self._traffic.describe(at) or count(event.size, "byte")
+                return replace(row, text=f"writes {file}: {content}", remark=_compare_page(self._events, at))
             case "sync" if event.done_ns is None:
                 return replace(row, text=f"begins a sync of {file}", remark="never completed", is_lost=True)
             case "sync":
@@ -232,20 +229,14 @@ class Story:
             case "open":
                 return replace(row, text=f"opens {file}")
             case "truncate":
-                return replace(
-                    row,
-                    text=f"truncates {file} from {event.offset + event.size:,} to {count(event.offset, 'byte')}",
-                )
+                sizes = f"from {event.offset + event.size:,} to {count(event.offset, 'byte')}"
+                return replace(row, text=f"truncates {file} {sizes}")
             case "unlink":
                 return replace(row, text=f"deletes {file}")
             case "rename" | "exchange" | "link":
-                words = {
-                    "rename": "renames {} to {}",
-                    "exchange": "exchanges {} with {}",
-                    "link": "links {} to {}",
-                }
                 other = name_file(event.content.decode(errors="replace"))
-                return replace(row, text=words[event.kind].format(other, file))
+                word = "with" if event.kind == "exchange" else "to"
+                return replace(row, text=f"{event.kind}s {other} {word} {file}")
             case "loss":
                 text = f"loses {count(event.size, 'byte')} of {file}, from byte {event.offset:,} on"
                 return replace(row, text=text, is_lost=True)

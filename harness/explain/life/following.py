@@ -37,7 +37,7 @@ INCOMPLETE = "The capture lacks a part of this key's life, so no step of it coun
 
 
 def follow_failure(
-    run: RunData, anomaly: Anomaly, events: Sequence[Event], polls: Sequence[Event] = ()
+    run: RunData, anomaly: Anomaly, events: Sequence[Event], polls: Sequence[Event]
 ) -> tuple[Life | None, Mistake | None]:
     """Returns the life of the anomaly's key, and the mistake that explains the anomaly.
 
@@ -60,10 +60,9 @@ def follow_failure(
     has_all_times = bool(events) and events[0].at_ns < 0 and lanes.known_ns > subject.end_ns
     is_whole = has_all_times and bool(lanes.moments) and len(history.header.nodes) <= NODES_MAX
     mistake = mistakes.find_mistake(trail, faults, violation) if is_whole else None
-    for change in (
-        op for op in proof[::-1] if op.f in ("add", "remove") and is_whole and subject.write is None
-    ):
-        mistake = mistake or find_wrong_item(trail, change)
+    if is_whole and subject.write is None:
+        for change in (op for op in proof[::-1] if op.f in ("add", "remove")):
+            mistake = mistake or find_wrong_item(trail, change)
     if not events:
         mistake = next(find_overwrite(trail), None)
     if mistake is None and claimed and violation:
@@ -149,12 +148,8 @@ def _find_trail(
     end_ns = max((op.end_ns for op in proof if op.f == "invariant"), default=max(op.end_ns for op in proof))
     key, lacking, before_ns = anomaly.key, "", NEVER
     if lag and lag.last:
-        key, lacking, before_ns, end_ns = (
-            lag.last.key,
-            lag.last.node,
-            lag.began_ns,
-            lag.began_ns + lag.lower_ns - 1,
-        )
+        key, lacking = lag.last.key, lag.last.node
+        before_ns, end_ns = lag.began_ns, lag.began_ns + lag.lower_ns - 1
     elif key is None and anomaly.kind in ("digests-differ", "slow"):
         key = next((each for each in _list_differing_keys(events, end_ns) if each in graphs), None)
     if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
@@ -208,15 +203,10 @@ def _list_differing_keys(events: Sequence[Event], end_ns: int) -> list[str]:
             break
         if isinstance(step, Counted):
             primaries[step.key] = step.primaries
-        changed = (
-            {step.key: step.record}
-            if isinstance(step, Changed)
-            else step.records
-            if isinstance(step, Started)
-            else {}
-        )
-        for key, record in changed.items():
-            records[key] = records.pop(key, {}) | {event.node: record}
+        elif isinstance(step, Changed | Started):
+            changed = step.records if isinstance(step, Started) else {step.key: step.record}
+            for key, record in changed.items():
+                records[key] = records.pop(key, {}) | {event.node: record}
     differing = (
         key
         for key, held in records.items()

@@ -7,7 +7,7 @@ from itertools import chain, islice
 from typing import Any
 
 from sunder.checkers.registers.version_graph import Graph
-from sunder.harness.common.wording import join_items, plain, seconds
+from sunder.harness.common.wording import plain, seconds
 from sunder.harness.explain.life.picture import Box
 from sunder.harness.explain.life.subject import Subject, list_shown
 from sunder.history.history import History, Operation
@@ -49,13 +49,10 @@ def draw_failure(
         :VERSIONS_MAX
     ]
     writes = [graph.puts[each] for each in chosen] + ([write] if write and write.f == "delete" else [])
-    wrong = {write.index: label} if write and label else {}
+    wrong = {write.index: label} if write else {}
     if subject.old in shown and subject.old in graph.puts:
-        wrong = {
-            graph.puts[subject.old].index: "returned twice"
-            if subject.old == subject.value
-            else "should be gone"
-        }
+        note = "returned twice" if subject.old == subject.value else "should be gone"
+        wrong = {graph.puts[subject.old].index: note}
     return _draw(graph, writes, seen, wrong, write_clock)
 
 
@@ -103,19 +100,8 @@ def _draw(
         )
     if seen is not None:
         who = f"{plain(seen.node, 12)} holds" if seen.f == "replica" else f"{seen.f} returns"
-        values = (
-            join_items([plain(each, 12) for each in shown], SHOWN_MAX)
-            if len(shown) <= SHOWN_MAX
-            else f"{len(shown)} siblings"
-        )
+        values = f"{len(shown)} siblings" if shown[SHOWN_MAX:] else ", ".join(plain(e, 12) for e in shown)
         parents = tuple(sorted({places[each] for each in shown if each in places}))
-        boxes.append(
-            Box(
-                title=who,
-                clock=values or "no value",
-                note=seconds(seen.end_ns),
-                tone="reply",
-                parents=parents,
-            )
-        )
+        note = seconds(seen.end_ns)
+        boxes.append(Box(title=who, clock=values or "no value", note=note, tone="reply", parents=parents))
     return boxes

@@ -36,11 +36,8 @@ def find_destroyed_copy(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
             )
             yield Mistake([said], each.place, f"loses {plain(values, 40)}")
         elif step.cause == "transfer" and each.node in trail.lanes.primaries and not has_moved(trail):
-            yield Mistake(
-                [f"{describe_moment(trail, each)}, although it is a primary replica of the key."],
-                each.place,
-                f"loses {name}",
-            )
+            said = f"{describe_moment(trail, each)}, although it is a primary replica of the key."
+            yield Mistake([said], each.place, f"loses {name}")
         elif keepers and step.cause == "removal":
             how = "in its record" if old in list_values(each.after[keepers[0]].record) else "in a hint"
             said = f"{describe_moment(trail, each)}. {keepers[0]} still had {old} {how}, which that record had replaced."
@@ -109,11 +106,9 @@ def _explain_dropped_hint(trail: Trail, moment: Moment, target: str) -> Iterator
 def _leaves_too_few(trail: Trail, moment: Moment) -> bool:
     """Whether this step takes the number of nodes with the write below W, and the number stays below W until the end."""
     write = trail.subject.write
-    w = (
-        max(1, find_quorum(trail, write, "w"))
-        if write and write.f == "put" and not may_be_removed(trail.graph, trail.subject.value)
-        else 0
-    )
+    if write is None or write.f != "put" or may_be_removed(trail.graph, trail.subject.value):
+        return False
+    w = max(1, find_quorum(trail, write, "w"))
     later = (each for each in trail.moments if each.place >= moment.place)
     return len(trail.list_copies(moment.before)) >= w > max(len(trail.list_copies(e.after)) for e in later)
 

@@ -80,13 +80,7 @@ def _find_failed_repair(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[M
         found = repairs.find_attempts(trail, lacking, max(ends, default=0))
         losses = [each for each in trail.moments if each.node == lacking and trail.is_loss(each)]
         if found and found.event is None and losses and not list_damages(faults, losses[-1], 0):
-            found = Mistake(
-                [
-                    f"{describe_moment(trail, losses[-1])}. It had held {subject.name}, and never got it back.",
-                    *found.clues,
-                ],
-                losses[-1].place,
-                f"loses {subject.name}",
-            )
+            said = f"{describe_moment(trail, losses[-1])}. It had held {subject.name}, and never got it back."
+            found = Mistake([said, *found.clues], losses[-1].place, f"loses {subject.name}")
         if found:
             yield found

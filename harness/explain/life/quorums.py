@@ -21,14 +21,16 @@ REPLY_NS = 50_000_000
 def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
     lanes, name = trail.lanes, trail.subject.name
     gains = (e for e in trail.moments if isinstance(e.step, Changed | HintStored) and trail.is_gain(e))
-    first = [*islice(gains, GAINS_MAX)]
-    everything = range(first[0].place if first else 0, len(lanes.events) if first else 0)
+    if not (first := [*islice(gains, GAINS_MAX)]):
+        return
+    everything = range(first[0].place, len(lanes.events))
     writes = {
         (each.event.node, each.event.target, each.message.id): each.message
         for each in repairs.list_messages(lanes.events, everything, lanes.key)
         if isinstance(each.message, messages.Write) and repairs.carries(trail, each.message)
     }
-    yield from _find_false_confirmation(trail, writes, everything)
+    if trail.subject.value:
+        yield from _find_false_confirmation(trail, writes, everything)
     for gain in first:
         saved, target = disks.follow_saving(lanes, gain), getattr(gain.step, "target", "")
         if not target and any(e.node == gain.node and e.place < gain.place for e in first):
@@ -56,12 +58,8 @@ def find_early_confirmation(trail: Trail) -> Iterator[Mistake]:
                 yield Mistake([said], place, "not durable yet", {place: f"sends WriteDone to {event.target}"})
         for each in trail.moments:
             is_own = each.place in places and each.node == gain.node and each.record == gain.record
-            if (
-                is_own
-                and isinstance(each.step, Counted)
-                and gain.node in each.step.confirmed
-                and gain is first[0]
-            ):
+            is_counted = isinstance(each.step, Counted) and gain.node in each.step.confirmed
+            if is_own and is_counted and gain is first[0]:
                 said = f"{gain.node} counted its own copy of {name} at {clock(each.at_ns)}, before it was durable. {fate}."
                 yield Mistake([said], each.place, "its own copy is not durable yet")
 
@@ -71,9 +69,7 @@ def _find_false_confirmation(
 ) -> Iterator[Mistake]:
     """Finds a node that confirmed a `Write` without storing it. The keys of `writes` are (sender, receiver, message id)."""
     gained = {each.node: each.place for each in trail.lanes.moments[::-1] if trail.is_gain(each)}
-    for place, event, message in (
-        repairs.list_messages(trail.lanes.events, places) if trail.subject.value else ()
-    ):
+    for place, event, message in repairs.list_messages(trail.lanes.events, places):
         write = isinstance(message, messages.WriteDone) and writes.get((event.target, event.node, message.id))
         if write and place < gained.get(event.node, NEVER) and event.at_ns <= trail.subject.end_ns:
             held = trail.lanes.find_state(event.at_ns).get(event.node, Held()).record
@@ -85,15 +81,12 @@ def _find_false_confirmation(
 
 def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
     write, first_record, name = trail.subject.write, trail.first_record, trail.subject.name
-    if write and write.f == "delete":
+    if write is None or write.type != "ok" or write.end_ns > trail.subject.end_ns + REPLY_NS:
+        return
+    if write.f == "delete":
         during = (e for e in trail.moments if e.at_ns >= write.invoke.time and trail.has(e.record))
         first_record = next(during, None) if len(trail.graph.deletes) == 1 else None
-    if (
-        write is None
-        or first_record is None
-        or write.type != "ok"
-        or write.end_ns > trail.subject.end_ns + REPLY_NS
-    ):
+    if first_record is None:
         return
     own = [
         e
@@ -107,11 +100,8 @@ def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
         said += f", although its coordinator {first_record.node} had not counted a quorum."
         yield Mistake([said], last.place, "no quorum has confirmed it")
         return
-    w, pw, confirmed = (
-        find_quorum(trail, write, "w") or step.needed,
-        find_quorum(trail, write, "pw"),
-        sorted(step.confirmed),
-    )
+    w, pw = find_quorum(trail, write, "w") or step.needed, find_quorum(trail, write, "pw")
+    confirmed = sorted(step.confirmed)
     said = f"{first_record.node} found a quorum for {name} at {clock(counted.at_ns)}, with confirmations from {', '.join(confirmed)}"
     had = {each.node for each in trail.lanes.moments if each.place < counted.place and trail.is_gain(each)}
     if without := [node for node in confirmed if node not in had and node in counted.before]:

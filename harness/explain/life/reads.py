@@ -26,7 +26,8 @@ def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
         ][:1]:
             if len(list_durable_copies(trail, reply.at_ns)) < find_quorum(trail, earlier, "r"):
                 yield from describe_unrepaired(trail, reply)
-    own = [each for each in _list_steps_of(trail, seen) if not trail.has(each.record)]
+    steps = _list_steps_of(trail, seen)
+    own = [each for each in steps if not trail.has(each.record)]
     shown = {*(seen.value or ())}
     last = max(
         own,
@@ -35,24 +36,15 @@ def find_wrong_answer(trail: Trail) -> Iterator[Mistake]:
     )
     if last is None or not (copies := trail.list_copies(last.after)):
         return
-    r, pr, said = (
-        find_quorum(trail, seen, "r"),
-        find_quorum(trail, seen, "pr"),
-        [f"{describe_moment(trail, last)}."],
-    )
+    r, pr = find_quorum(trail, seen, "r"), find_quorum(trail, seen, "pr")
+    said = [f"{describe_moment(trail, last)}."]
     answers = last.step.answers if isinstance(last.step, Merged) else {}
     if not answers:
-        merges = [
-            each
-            for each in _list_steps_of(trail, seen)
-            if isinstance(each.step, Merged) and each.place < last.place
-        ]
-        last = merges[-1] if merges else last
-        said = (
-            [f"{describe_moment(trail, last)}. But the client got {plain([*shown], 40) or 'no value'}."]
-            if merges
-            else said
-        )
+        if merges := [each for each in steps if isinstance(each.step, Merged) and each.place < last.place]:
+            last = merges[-1]
+            said = [
+                f"{describe_moment(trail, last)}. But the client got {plain([*shown], 40) or 'no value'}."
+            ]
     elif len(answers) < r:
         said.append(f"The client was promised R={r}.")
     elif len({*answers} & {*trail.lanes.primaries}) < pr and not has_moved(trail):

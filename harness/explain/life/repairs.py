@@ -26,6 +26,7 @@ ANSWER_NS = 100_000_000
 WRITE_NS = 3_000_000_000
 """A coordinator has given up a write by this time."""
 SHOWN_MAX = 6
+EQUAL = "is not among those that differ"
 
 
 @dataclass(frozen=True)
@@ -182,10 +183,14 @@ def _find_exchange(
         for e in trail.moments
         if e.node in holders and trail.has(e.now.record) and trail.is_gain(e)
     }
-    between = [each for each in sent if {each.event.node, each.event.target} & {*holders}]
+
+    def is_with_holder(each: Sent) -> bool:
+        ends = {each.event.node, each.event.target}
+        return lacking in ends and not ends.isdisjoint(holders)
+
     exchanges = [
         each
-        for each in _group_exchanges(trail, between, number)
+        for each in _group_exchanges(trail, [*filter(is_with_holder, sent)], number)
         if since_ns.get(each[0].event.node, since_ns.get(each[0].event.target, 0)) <= each[0].event.at_ns
     ]
     ended = [
@@ -201,7 +206,7 @@ def _find_exchange(
             f"Anti-entropy between {pair} compared token range {number} in {count(len(ended), 'exchange')} without repairing "
             f"the key. One of the last exchanges ended at {clock(end.event.at_ns)}: {end.event.node} {rows[end.place]}."
         )
-        if isinstance(done := end.message, messages.RootsDone) and _has_equal_root(done, number):
+        if isinstance(done := end.message, messages.RootsDone) and _judge_range(done, number) == EQUAL:
             said += " So it takes the two Merkle roots for equal, although the records differ."
         yield Mistake([said], end.place, "the exchange ends here", rows)
     else:
@@ -209,24 +214,14 @@ def _find_exchange(
         earlier = list_messages(
             events, range(bisect_right(events, trail.subject.end_ns, key=_get_time))[::-1]
         )
-        roots = (
-            each
-            for each in earlier
-            if isinstance(each.message, messages.Roots) and number in each.message.ranges
-        )
-        own = (
-            e
-            for e in roots
-            if lacking in (e.event.node, e.event.target) and {e.event.node, e.event.target} & {*holders}
-        )
-        for last in islice(own, 1):
+        roots = (e for e in earlier if isinstance(e.message, messages.Roots) and number in e.message.ranges)
+        for last in islice(filter(is_with_holder, roots), 1):
+            did = _describe(trail, last, number)
             said = (
                 f"Anti-entropy between {pair} has finished no comparison of token range {number} since they differed. The last attempt "
-                f"was at {clock(last.event.at_ns)}: {last.event.node} {_describe(trail, last, number)}."
+                f"was at {clock(last.event.at_ns)}: {last.event.node} {did}."
             )
-            yield Mistake(
-                [said], last.place, "the last attempt", {last.place: _describe(trail, last, number)}
-            )
+            yield Mistake([said], last.place, "the last attempt", {last.place: did})
 
 
 def _group_exchanges(trail: Trail, sent: Sequence[Sent], number: int) -> list[list[Sent]]:
@@ -261,14 +256,10 @@ def _find_range(trail: Trail, key: bytes) -> int:
     return token(key) * trail.lanes.token_ranges >> 64
 
 
-def _has_equal_root(answer: messages.RootsDone, number: int) -> bool:
-    return number not in answer.busy and all(each[0] != number for each in answer.differing)
-
-
 def _judge_range(answer: messages.RootsDone, number: int) -> str:
-    if _has_equal_root(answer, number):
-        return "is not among those that differ"
-    return "differs" if any(each[0] == number for each in answer.differing) else "is busy"
+    if any(each[0] == number for each in answer.differing):
+        return "differs"
+    return "is busy" if number in answer.busy else EQUAL
 
 
 def _get_time(event: Event) -> int:
@@ -313,14 +304,8 @@ def _find_read(trail: Trail, lacking: str, begin: int) -> Iterator[Mistake]:
     is_off = mapping(trail.lanes.history.header.config.get("options")).get("read_repair") == "off"
     for moment in () if is_off else trail.moments[::-1]:
         step = moment.step
-        if moment.at_ns > trail.subject.end_ns - ANSWER_NS:
-            continue
-        if (
-            moment.place > begin
-            and isinstance(step, Merged)
-            and lacking in step.answers
-            and trail.has(moment.record)
-        ):
+        is_in_time = moment.place > begin and moment.at_ns <= trail.subject.end_ns - ANSWER_NS
+        if is_in_time and isinstance(step, Merged) and lacking in step.answers and trail.has(moment.record):
             said = f"{moment.node} saw in a read at {clock(moment.at_ns)} that {lacking} lacked it, but no repair took effect."
             yield Mistake([said], moment.place, f"{lacking} stays behind", {moment.place: ""})
             return

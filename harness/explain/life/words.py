@@ -70,15 +70,9 @@ def describe_inputs(trail: Trail, moment: Moment) -> str:
         e for e in sent if e.event.target == moment.node and (e.event.done_ns or NEVER) <= moment.at_ns
     )
     own = (each for each in arrived if (type(each.message).__name__, each.event.node) == step.source)
-    first, *more = [*islice(own, 2)] or [None]
+    latest = [*islice(own, 2)]
+    just_arrived = [each for each in latest if each.event.done_ns == moment.at_ns]
     # If two such messages were waiting, either may be the cause.
-    if (
-        first
-        and first.event.done_ns == moment.at_ns
-        and all(each and each.event.done_ns != moment.at_ns for each in more)
-    ):
-        said += "".join(
-            f", and the message had {trail.write_record(each)}"
-            for each in list_records(trail, first.message)[:1]
-        )
+    if latest and just_arrived == latest[:1] and (records := list_records(trail, latest[0].message)):
+        said += f", and the message had {trail.write_record(records[0])}"
     return f"{said}."

@@ -169,14 +169,13 @@ def _depths_of(parent: Ints) -> Ints:
 
 
 def first_and_last(rows: ClientOperations) -> list[tuple[Process, int, int]]:
-    """Returns each process with the numbers of its first and last history lines. Sorts them by the first line."""
+    """Returns each process with the numbers of its first and last history lines."""
     count = len(rows.process.names)
     first = np.full(count, np.iinfo(np.int64).max, np.int64)
     last = np.full(count, -1, np.int64)
     np.minimum.at(first, rows.process.codes, rows.index)
     np.maximum.at(last, rows.process.codes, rows.last)
-    began = [int(p) for p in np.argsort(first, kind="stable") if last[p] >= 0]
-    return [(rows.process.names[p], int(first[p]), int(last[p])) for p in began]
+    return [(name, int(first[p]), int(last[p])) for p, name in enumerate(rows.process.names) if last[p] >= 0]
 
 
 DETAILED_MAX = 20_000
@@ -243,11 +242,7 @@ def _swimlane_name(processes: list[Process]) -> str:
 
 
 def pack_operations(
-    rows: ClientOperations,
-    windows: Iterable[tuple[int, int]],
-    keys: Collection[str],
-    *,
-    is_part: bool = False,
+    rows: ClientOperations, windows: Iterable[tuple[int, int]], keys: Collection[str], *, is_part: bool
 ) -> dict[str, Any]:
     """Returns the operations as columns, with one entry for each operation.
 
@@ -305,10 +300,9 @@ def _steps(values: Ints) -> list[int]:
 def _format_column(column: Named) -> tuple[Ints, list[str | None]]:
     """Converts the values of a column to text. All values after the first WORDS_MAX become `…`."""
     words = [None if name is None else str(name) for name in column.names[:WORDS_MAX]]
-    return np.minimum(column.codes, WORDS_MAX), [
-        *words,
-        *([ELLIPSIS] if len(column.names) > WORDS_MAX else []),
-    ]
+    if len(column.names) > WORDS_MAX:
+        words.append(ELLIPSIS)
+    return np.minimum(column.codes, WORDS_MAX), words
 
 
 def _near(rows: ClientOperations, wanted: Any, windows: Iterable[tuple[int, int]]) -> Ints:

@@ -17,8 +17,6 @@ from sunder.history.timeline import Timeline
 PAD_NS = 400_000_000
 WINDOW_SHARE = 0.15
 """The margin that charts show before and after a witness, as a share of the witness's duration. It is at least PAD_NS."""
-AROUND_NS = 10_000_000_000
-"""The report of a long run shows the operations up to this time before and after each operation of a witness."""
 
 
 class RunData:
@@ -77,7 +75,6 @@ class RunData:
         foci = [
             selection.Focus(
                 [o.invoke.time for o in self.witness(a)],
-                AROUND_NS,
                 None if (key := self.key(a)) is None else client_operations.key_word(key),
             )
             for a in self.anomalies
@@ -95,11 +92,6 @@ class RunData:
         stretches = self.selected.stretches_ns if self.selected else ()
         found = [(first, last) for first, last in stretches if any(first <= at_ns <= last for at_ns in times)]
         return (max(start_ns, found[-1][0]), min(end_ns, found[-1][1])) if found else (start_ns, end_ns)
-
-    @property
-    def healed(self) -> int:
-        """The history line at which all faults were healed, or NEVER."""
-        return self.history.phases.get("heal", NEVER)
 
     @property
     def phases(self) -> list[tuple[str, int, int]]:
@@ -150,7 +142,7 @@ class RunData:
         later ones, such as final reads, are left out.
         """
         found = self.proof(anomaly)
-        before = [o for o in found if o.index < self.healed]
+        before = [o for o in found if o.index < self.history.phases.get("heal", NEVER)]
         chosen = before if any(o.process != NEMESIS for o in before) else found
         times = [t for o in chosen for t in (o.invoke.time, o.end_ns)]
         first_ns, last_ns = min(times, default=0), max(times, default=0)

@@ -21,6 +21,8 @@ OPERATIONS_MAX = 100_000
 """The report of a run with more operations shows only those around anomalies."""
 NEAR_MAX = 30_000
 """The number of operations in the stretches around anomalies. The worst anomaly gets half of them."""
+AROUND_NS = 10_000_000_000
+"""The report of a long run shows the operations up to this time before and after each operation of a witness."""
 ON_KEYS_MAX = 4_000
 """The number of further operations on the keys of anomalies."""
 OVERLAPPING_MAX = 1_000
@@ -36,10 +38,9 @@ PERIODS = 100
 
 
 class Focus(NamedTuple):
-    """The times at which the operations of a witness began, and the margin to show around them."""
+    """The times at which the operations of a witness began, and its key."""
 
     times_ns: Sequence[int]
-    margin_ns: int
     key: str | None
 
 
@@ -64,7 +65,7 @@ def select_operations(
         share = 1 if len(foci) == 1 else 0.5 if number == 0 else 0.5 / (len(foci) - 1)
         reach = max(1, int(NEAR_MAX * share) // (2 * len(focus.times_ns)))
         for at_ns in focus.times_ns:
-            around = at_ns - focus.margin_ns, at_ns, at_ns + 1, at_ns + focus.margin_ns
+            around = at_ns - AROUND_NS, at_ns, at_ns + 1, at_ns + AROUND_NS
             early, own, later, late = map(int, np.searchsorted(rows.asked_ns, around))
             chosen[own : min(later, own + reach)] = True
             for first, end in whole:
