@@ -83,8 +83,7 @@ function nodesPanel(run, { title, unit, lines, limit }) {
       if (isLog) {
         for (let log = low; log <= high; log++) {
           pen.label(amount(10 ** log, unit), y(10 ** log));
-          g.fillStyle = theme.line;
-          g.fillRect(pen.left, Math.round(y(10 ** log)), pen.right - pen.left, 1);
+          pen.rule(Math.round(y(10 ** log)));
         }
       } else scale(pen, Math.max(1, roundStep(most, 4)), most, base, top, (value) => amount(value, unit));
       const stroke = (color, dash, points) => {

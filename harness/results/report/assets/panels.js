@@ -264,8 +264,7 @@ function faultsPanel(run) {
       const { g, theme } = pen;
       rows.forEach((name, row) => {
         pen.label(name, row * rowHeight + rowHeight / 2, { color: theme.ink });
-        g.fillStyle = theme.line;
-        g.fillRect(pen.left, row * rowHeight, pen.right - pen.left, 1);
+        pen.rule(row * rowHeight);
       });
       pen.clipped(() => {
         for (const { fault, effect, x, width, y } of placed(pen)) {
@@ -403,8 +402,7 @@ function operationsPanel(run) {
         const lane = panel.swimlanes[row * panel.share], own = run.witness.find((mark) => run.swimlane[mark.position] === lane);
         const named = own && Number.isInteger(+run.process(own.position)) ? `client ${run.process(own.position)}` : run.swimlanes[lane];
         if (row % every === 0) pen.label(panel.share > 1 ? `${named}, ${panel.share} a row` : named, row * high + high / 2);
-        pen.g.fillStyle = pen.theme.line;
-        if (high >= 9) pen.g.fillRect(pen.left, row * high + high - 0.5, pen.right - pen.left, 0.5);
+        if (high >= 9) pen.rule(row * high + high - 0.5, 0.5);
       }
       const [a, b] = run.touching(pen.from, pen.to);
       let count = 0;
@@ -572,7 +570,6 @@ function operationsPanel(run) {
       return best < 0 ? null : { text: describeOperation(run, best), operation: best };
     },
   };
-  panel.arrange();
   return panel;
 }
 
@@ -682,11 +679,9 @@ function latencyPanel(run) {
     legend: [["dot", "ok"], ["cross", "fail"], ["triangle", "info"], ["line", "median of ok"], ["dashes", "99th percentile"]],
     height: () => tall,
     draw(pen) {
-      const { g, theme } = pen;
       for (let log = Math.ceil(low); log <= high; log++) {
         pen.label(lasting(10 ** log), y(log));
-        g.fillStyle = theme.line;
-        g.fillRect(pen.left, Math.round(y(log)), pen.right - pen.left, 1);
+        pen.rule(Math.round(y(log)));
       }
       const [a, b] = [firstAtLeast(run.start, pen.from), firstAtLeast(run.start, pen.to)];
       const [columns, counts] = grid(pen, a, b);
@@ -800,7 +795,6 @@ function scale(pen, step, most, tall, top, name) {
   for (let value = 0; value <= most * 1.001; value += step) {
     const y = Math.round(tall - ((tall - top) * value) / most);
     pen.label(name(value), Math.max(6, Math.min(tall - 6, y)));
-    pen.g.fillStyle = pen.theme.line;
-    pen.g.fillRect(pen.left, Math.min(tall - 1, y), pen.right - pen.left, 1);
+    pen.rule(Math.min(tall - 1, y));
   }
 }

@@ -24,13 +24,14 @@ class Pen {
     draw();
     this.g.restore();
   }
-  label(text, y, style = {}) {
-    const { g } = this;
-    g.font = `${style.size || 11}px ${this.theme.sans}`;
-    g.fillStyle = style.color || this.theme.soft;
-    g.textAlign = "right";
-    g.textBaseline = "middle";
-    g.fillText(fitted(g, text, GUTTER - 20), this.left - 8, y);
+  label(text, y, { color = this.theme.soft } = {}) {
+    this.g.font = `11px ${this.theme.sans}`;
+    this.text(fitted(this.g, text, GUTTER - 20), this.left - 8, y, { color, align: "right" });
+  }
+  // A horizontal line of the grid.
+  rule(y, thickness = 1) {
+    this.g.fillStyle = this.theme.line;
+    this.g.fillRect(this.left, y, this.right - this.left, thickness);
   }
   text(text, x, y, style = {}) {
     const { g } = this;
@@ -134,20 +135,19 @@ class Stack {
       button("←", "Earlier (left arrow)", () => this.pan(-0.25)),
       button("→", "Later (right arrow)", () => this.pan(0.25)),
       button("Fit", "Reset the view (Home)", () => this.show(this.home)),
+      ...controls,
     );
-    tools.append(...controls);
     tools.append(this.range, node("span", { class: "keys" }, "drag or Ctrl+wheel: zoom · ← →: move · Home: reset · N P: next and previous operation · F: next fault"));
     this.root.append(tools);
     this.views = [];
     for (const panel of this.panels) {
-      const canvas = node("canvas", {});
+      const canvas = node("canvas", { role: "img" });
       const box = node("div", { class: `panel ${panel.name}` });
       if (panel.title) {
         const heading = node("h4", {}, panel.title);
         for (const [sign, text, style] of panel.legend || []) heading.append(node("span", { class: "legend" }, drawnSign(sign, style), text));
         box.append(heading);
       }
-      canvas.setAttribute("role", "img");
       box.append(canvas);
       this.root.append(box);
       this.views.push({ panel, canvas, dirty: true, near: true });
@@ -225,7 +225,7 @@ class Stack {
     const pen = this.pen(view);
     this.crosshair.hidden = x < pen.left || x > pen.right || Boolean(view.panel.whole);
     this.crosshair.style.left = `${event.clientX - box.left - this.root.clientLeft}px`;
-    const found = x >= pen.left && x <= pen.right && view.panel.describe ? view.panel.describe(pen, x, y) : null;
+    const found = x >= pen.left && x <= pen.right ? view.panel.describe(pen, x, y) : null;
     if (found) tooltip.show(found.text, event.clientX, event.clientY); else tooltip.hide();
   }
 
@@ -237,9 +237,9 @@ class Stack {
       this.show([pen.us(x) - half, pen.us(x) + half]);
       return;
     }
-    const found = view.panel.describe ? view.panel.describe(pen, x, y) : null;
-    if (found && found.view) this.show(found.view);
-    this.select(found && found.operation !== undefined ? found.operation : -1, found && found.fault !== undefined ? found.fault : -1);
+    const found = view.panel.describe(pen, x, y);
+    if (found?.view) this.show(found.view);
+    this.select(found?.operation ?? -1, found?.fault ?? -1);
   }
 
   select(operation, fault = -1) {
@@ -373,7 +373,7 @@ class Stack {
   }
 
   pen(view) {
-    const shown = view.panel.whole ? this.clamped(this.run.span) : this.view;
+    const shown = view.panel.whole ? this.home : this.view;
     return new Pen(view.canvas.getContext("2d"), view.width, view.height, shown, this.theme);
   }
 
@@ -425,8 +425,6 @@ class Stack {
         pen.g.lineTo(x, pen.height);
       }
       pen.g.stroke();
-      pen.g.setLineDash([]);
-      pen.g.globalAlpha = 1;
     });
   }
 
