@@ -111,6 +111,9 @@ def _draw_curve(time: Agreement) -> Markup:
         line = el("path", d=f"M{x(seconds)} {height}V{BOTTOM}", class_=kind)
         return join(line, el("text", label, x=x(seconds), y=height - 3, text_anchor="middle"))
 
+    def label_axis(words: str, x: int) -> Markup:
+        return el("text", words, x=x, y=BOTTOM + 18, text_anchor="middle")
+
     steps = "".join(f"H{x(seconds)}V{y(differing)}" for seconds, differing in time.curve)
     title = f"Convergence: {in_words(time)}"
     return picture(
@@ -121,21 +124,9 @@ def _draw_curve(time: Agreement) -> Markup:
         el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}", class_="axis"),
         el("text", f"{most:,}", x=LEFT - 6, y=TOP + 4, text_anchor="end"),
         el("text", "0", x=LEFT - 6, y=BOTTOM + 4, text_anchor="end"),
-        el(
-            "text",
-            f"last {time.after}" if time.is_quiet else "heal",
-            x=LEFT,
-            y=BOTTOM + 18,
-            text_anchor="middle",
-        ),
-        el(
-            "text",
-            f"{time.unit} that differ between replicas, over time",
-            x=WIDTH // 2,
-            y=BOTTOM + 18,
-            text_anchor="middle",
-        ),
-        el("text", format_seconds(end), x=RIGHT, y=BOTTOM + 18, text_anchor="middle"),
+        label_axis(f"last {time.after}" if time.is_quiet else "heal", LEFT),
+        label_axis(f"{time.unit} that differ between replicas, over time", WIDTH // 2),
+        label_axis(format_seconds(end), RIGHT),
         None if time.seconds is None else mark(time.seconds, "agreed", TOP + 40, "axis"),
         None if time.limit_seconds is None else mark(time.limit_seconds, "limit", TOP - 8, "limit"),
         kind="agreement",

@@ -23,10 +23,7 @@ class Costs(msgspec.Struct, frozen=True, kw_only=True):
 
 def read_costs(verdicts: Iterable[Verdict]) -> Costs | None:
     """Returns the measured costs. Returns None if no fault took effect, or if the checker did not run."""
-    evidence = dict[str, Any]()
-    for verdict in verdicts:
-        if verdict.checker == Outages.name:
-            evidence = verdict.evidence
+    evidence = next((v.evidence for v in verdicts if v.checker == Outages.name), dict[str, Any]())
     try:
         return msgspec.convert(evidence, Costs) if evidence.get("faults") else None
     except msgspec.ValidationError:  # somebody else may have written the results
@@ -57,11 +54,8 @@ def in_words(costs: Costs) -> str:
 
 
 def cost_table(costs: Costs) -> Markup:
-    before = (
-        ""
-        if costs.p99_ms_before is None
-        else f"99th percentile before the first fault: {_ms(costs.p99_ms_before)}"
-    )
+    p99_ms = costs.p99_ms_before
+    before = "" if p99_ms is None else f"99th percentile before the first fault: {_ms(p99_ms)}"
     rows = (
         {
             "Fault": cost.fault,

@@ -1,7 +1,7 @@
 """The facts about a run beside its verdict and its witness. The console, the report and the pytest plugin share them."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import suppress
 from textwrap import shorten
 from typing import Any
@@ -9,7 +9,7 @@ from typing import Any
 from sunder.checkers.health.errors import OPEN
 from sunder.checkers.health.excuses import list_excused
 from sunder.checkers.obligations import Status
-from sunder.checkers.verdict import Valid, Verdict, readable
+from sunder.checkers.verdict import Valid, readable
 from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
@@ -60,21 +60,18 @@ def list_clues(result: Result) -> list[str]:
 def list_details(result: Result) -> list[Fact]:
     """Returns all other facts."""
     history, checks = result.history, result.checks
+    availability = next((v.evidence for v in checks if v.checker == "availability"), dict[str, Any]())
+    excused = (f"{each.excuse} ({checker}: {each.count:,})" for checker, each in list_excused(checks))
     cost, time = costs.read_costs(checks), result.figures.unrefuted_convergence
     return select_facts(
         [
             *_count_kinds(result),
             *(() if result.verdict is Valid.VALID else list_scope(result, history)),
             *(("waived", text) for text in group_obligations(result, Status.WAIVED)),
-            ("load", _describe_load(history, checks)),
+            ("load", _describe_load(history, availability.get("sent"))),
             ("controls", _describe_controls(history)),
-            ("errors", _describe_errors(checks)),
-            (
-                "excused",
-                ", ".join(
-                    f"{each.excuse} ({checker}: {each.count:,})" for checker, each in list_excused(checks)
-                ),
-            ),
+            ("errors", _describe_errors(availability)),
+            ("excused", ", ".join(excused)),
             ("disk", describe_file_system(history, result.verdict)),
             ("outage", costs.in_words(cost) if cost else ""),
             ("agreed", agreement.in_words(time) if time else ""),
@@ -100,9 +97,8 @@ def _describe_controls(history: History) -> str:
     return "none; the verdict trusts that the history shows what happened"
 
 
-def _describe_errors(verdicts: Sequence[Verdict]) -> str:
+def _describe_errors(evidence: dict[str, Any]) -> str:
     """Says how many operations failed, and names the most frequent errors. Returns "" if none failed."""
-    evidence = next((v.evidence for v in verdicts if v.checker == "availability"), dict[str, Any]())
     if not (sums := Counter[str](evidence.get("failed"))):
         return ""
     errors = Counter[str]()
@@ -112,8 +108,7 @@ def _describe_errors(verdicts: Sequence[Verdict]) -> str:
     return f"{plural.count(sums.total(), 'operation')} failed, {sums[OPEN]:,} of them unexplained; most often: {frequent}"
 
 
-def _describe_load(history: History, verdicts: Sequence[Verdict]) -> str:
-    sent = next((v.evidence.get("sent") for v in verdicts if v.checker == "availability"), None)
+def _describe_load(history: History, sent: object) -> str:
     rate = history.header.config.get("rate")
     try:
         seconds = duration_seconds(str(history.header.config.get("time")))

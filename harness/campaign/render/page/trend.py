@@ -32,21 +32,15 @@ SLOWER = "tone-unknown"
 STOPPED = {"running": "not ended", "killed": "killed", "interrupted": "interrupted", "failed": "failed"}
 
 
-class Point(NamedTuple):
-    """What one campaign has measured. The other fields are those of a `Bar`."""
-
-    words: str = "not measured"
-    lower: float = 0
-    upper: float | None = None
-    top: str = ""
-    style: str = "lower"
+UNMEASURED = Bar("not measured", 0, None)
 
 
 class Series(NamedTuple):
     title: str
     legend: str
     format_value: Callable[[float], str]
-    points: Sequence[Point]
+    bars: Sequence[Bar]
+    """One for each campaign. Their titles say only what was measured."""
 
 
 def render(s: Summary) -> Markup:
@@ -59,9 +53,9 @@ def render(s: Summary) -> Markup:
     lead = f"The last {len(recent)} campaigns. Each bar leads to its page."
     if any(each.started.state in STOPPED for each in recent):
         lead += " A dashed frame marks a campaign that did not reach its end."
-    if any(p.upper is None for each in figures for p in each.points):
+    if any(bar.upper is None for each in figures for bar in each.bars):
         lead += " A dash means that nothing was measured."
-    if any(p.style == SLOWER for each in figures for p in each.points):
+    if any(bar.style == SLOWER for each in figures for bar in each.bars):
         lead += " An amber time was clearly slower than before."
     year = None
     if len(nights) > RECENT:
@@ -72,33 +66,25 @@ def render(s: Summary) -> Markup:
 def _draw_charts(nights: Sequence[Night], width: int) -> Iterator[Markup]:
     """A figure that was always zero gets a few words, and no empty chart."""
     is_daily = len({each.started.at.date() for each in nights}) > 1
-    blanks = [_make_blank_bar(each, is_daily=is_daily) for each in nights]
 
     def draw(series: Series) -> Markup:
-        bars = [
-            bar._replace(
-                title=f"{bar.title}: {p.words}", lower=p.lower, upper=p.upper, top=p.top, style=p.style
-            )
-            for bar, p in zip(blanks, series.points, strict=True)
-        ]
+        bars = [_label_bar(*pair, is_daily=is_daily) for pair in zip(series.bars, nights, strict=True)]
         return draw_chart(series.title, series.legend, bars, series.format_value, width)
 
     jobs, *figures = _list_series(nights)
-    shown = [jobs, *(each for each in figures if any(point.upper for point in each.points))]
+    shown = [jobs, *(each for each in figures if any(bar.upper for bar in each.bars))]
     yield el("div", *map(draw, shown), class_="charts long" if width == LONG_WIDTH else "charts")
     if zeros := [each.title[0].lower() + each.title[1:] for each in figures if each not in shown]:
         yield el("p", f"Zero in each campaign that measured it: {', '.join(zeros)}.", class_="soft")
 
 
-def _make_blank_bar(night: Night, *, is_daily: bool) -> Bar:
+def _label_bar(bar: Bar, night: Night, *, is_daily: bool) -> Bar:
     started, commit = night.started, name_commit(night.started)
     about = ", ".join(filter(None, (format_time(started.at), commit, STOPPED.get(started.state))))
     when = f"{started.at:%b} {started.at.day}" if is_daily else f"{started.at:%H:%M}"
-    return Bar(
-        f"Campaign {started.campaign} ({about})",
-        0,
-        None,
-        [when, commit] if commit else [when],
+    return bar._replace(
+        title=f"Campaign {started.campaign} ({about}): {bar.title}",
+        label=[when, commit] if commit else [when],
         href=file_of(started.campaign),
         is_partial=started.state in STOPPED,
     )
@@ -114,53 +100,55 @@ def _list_series(nights: Sequence[Night]) -> Iterator[Series]:
     systems = sorted({system for each in nights for system in each.report.figures})
     for system in systems:
         for each in _list_figures(system, nights):
-            if any(point.upper is not None for point in each.points):
+            if any(bar.upper is not None for bar in each.bars):
                 yield each._replace(title=f"{each.title} in {system}") if systems[1:] else each
 
 
-def _read_verdict(night: Night) -> Point:
+def _read_verdict(night: Night) -> Bar:
     """The bar has the colour of the verdict, even if that comes from an open failure and no job has failed."""
     verdict, jobs = night.report.verdict, sum(night.report.jobs.values())
     words = f"{verdict.replace('-', ' ')}; jobs: {describe_counts(night.report.jobs)}"
-    return Point(words, jobs, jobs, MARKS[verdict], f"tone-{verdict}")
+    return Bar(words, jobs, jobs, top=MARKS[verdict], style=f"tone-{verdict}")
 
 
 def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
     figures = [each.report.figures.get(system, Totals()) for each in nights]
 
-    def mark_worse(measure: str, points: Iterator[Point]) -> list[Point]:
-        marked = list[Point]()
-        for night, point in zip(nights, points, strict=True):
+    def mark_worse(measure: str, bars: Iterator[Bar]) -> list[Bar]:
+        marked = list[Bar]()
+        for night, bar in zip(nights, bars, strict=True):
             is_worse = any(each.name.startswith(f"{system}: {measure}") for each in night.report.worse)
-            worse = point._replace(words=f"{point.words}; clearly slower", style=SLOWER)
-            marked.append(worse if is_worse else point)
+            worse = bar._replace(title=f"{bar.title}; clearly slower", style=SLOWER)
+            marked.append(worse if is_worse else bar)
         return marked
 
     for title in (LOST, SIBLINGS):
-        points = [_read_count(read_counts(each)[title]) for each in figures]
-        yield Series(title, "in all jobs", _format_count, points)
+        bars = [_read_count(read_counts(each)[title]) for each in figures]
+        yield Series(title, "in all jobs", _format_count, bars)
     times = mark_worse(CONVERGENCE, map(_read_convergence, figures))
     yield Series("Convergence time", "lower part: median; whole bar: longest", format_seconds, times)
     outages = mark_worse(OUTAGE.format(""), map(_read_outage, figures))
     yield Series(DOWNTIME, "the time in which no client was served", format_seconds, outages)
 
 
-def _read_count(number: int | None) -> Point:
-    return Point() if number is None else Point(f"{number:,}", number, number, f"{number:,}", "late")
+def _read_count(number: int | None) -> Bar:
+    return (
+        UNMEASURED if number is None else Bar(f"{number:,}", number, number, top=f"{number:,}", style="late")
+    )
 
 
-def _read_convergence(figures: Totals) -> Point:
+def _read_convergence(figures: Totals) -> Bar:
     if (time := figures.convergence) is None:
-        return Point()
+        return UNMEASURED
     words = f"median {format_seconds(time.median_seconds)}, longest {format_longest(time)}"
     words += f", no agreement after {count(time.never, 'heal')}" if time.never else ""
-    return Point(words, time.median_seconds, time.longest_seconds, format_longest(time))
+    return Bar(words, time.median_seconds, time.longest_seconds, top=format_longest(time))
 
 
-def _read_outage(figures: Totals) -> Point:
+def _read_outage(figures: Totals) -> Bar:
     if (seconds := figures.outage_seconds) is None:
-        return Point()
-    return Point(format_seconds(seconds), seconds, seconds, format_seconds(seconds))
+        return UNMEASURED
+    return Bar(format_seconds(seconds), seconds, seconds, top=format_seconds(seconds))
 
 
 def _format_count(number: float) -> str:

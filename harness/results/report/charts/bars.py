@@ -25,7 +25,7 @@ class Bar(NamedTuple):
     title: str
     lower: float
     upper: float | None
-    label: Sequence[str]
+    label: Sequence[str] = ()
     """The lines below it. They are left out where they do not fit."""
     style: str = "lower"
     """The class of its dark part."""

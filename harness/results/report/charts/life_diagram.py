@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import count as count_up
 from itertools import pairwise
 
@@ -69,8 +69,7 @@ def _draw_wide(boxes: Sequence[Box]) -> Markup:
         (x1, y1), (x2, y2) = ((x, y + BOX_HEIGHT // 2) for x, y in (corners[parent], corners[child]))
         return f"M{x1 + BOX_WIDTH} {y1}H{x2 - 2 * half}C{x2 - half} {y1} {x2 - half - 8} {y2} {x2 - 7} {y2}"
 
-    paths = [(box, connect(parent, at)) for at, box in enumerate(boxes) for parent in box.parents]
-    return _assemble(boxes, corners, paths, "wide")
+    return _assemble(boxes, corners, connect, "wide")
 
 
 def _draw_narrow(boxes: Sequence[Box]) -> Markup:
@@ -82,15 +81,15 @@ def _draw_narrow(boxes: Sequence[Box]) -> Markup:
         x = max(-ARC_WIDTH, GUTTER_WIDTH - ARC_WIDTH * (2 + child - parent))
         return f"M{GUTTER_WIDTH} {y1}C{x} {y1} {x} {y2} {GUTTER_WIDTH - 7} {y2}"
 
-    paths = [(box, connect(parent, at)) for at, box in enumerate(boxes) for parent in box.parents]
-    return _assemble(boxes, corners, paths, "narrow")
+    return _assemble(boxes, corners, connect, "narrow")
 
 
 def _assemble(
-    boxes: Sequence[Box], corners: Sequence[tuple[int, int]], paths: Sequence[tuple[Box, str]], kind: str
+    boxes: Sequence[Box], corners: Sequence[tuple[int, int]], connect: Callable[[int, int], str], kind: str
 ) -> Markup:
     width = max((x for x, _ in corners), default=0) + BOX_WIDTH + 1
     height = max((y for _, y in corners), default=0) + BOX_HEIGHT + 1
+    paths = [(box, connect(parent, at)) for at, box in enumerate(boxes) for parent in box.parents]
     arrows = (el("path", d=f"{path}h6m-5-4l5 4l-5 4", class_=f"to-{box.tone}") for box, path in paths)
     return el(
         "svg",
@@ -179,10 +178,8 @@ def _draw_shapes(earlier: Row, row: Row, places: dict[str, float]) -> Iterator[M
     """Yields the SVG shapes of one row. Positions are percentages of the width, so that the lanes can shrink on a phone."""
     share = 100 / len(places)
     for node, x in places.items():
-        is_upper, is_lower = (
-            node in (earlier if row.kind == "fault" else row).disturbed,
-            node in row.disturbed,
-        )
+        is_upper = node in (earlier if row.kind == "fault" else row).disturbed
+        is_lower = node in row.disturbed
         if is_upper or is_lower:
             top, height = 0 if is_upper else MIDDLE, "100%" if is_lower else MIDDLE
             yield el(

@@ -43,10 +43,8 @@ class NodeChart(msgspec.Struct, frozen=True):
 def charts(history: History, timeline: Timeline, samples: Sequence[Sample]) -> list[NodeChart]:
     """Returns a chart for each quantity that was ever above zero."""
     try:
-        limits, usage = (
-            guarantee_of(history, "resources", ResourceGuarantee).by_resource(),
-            read_samples(history),
-        )
+        limits = guarantee_of(history, "resources", ResourceGuarantee).by_resource()
+        usage = read_samples(history)
     except (msgspec.ValidationError, Malformed):  # the verdict says what is wrong
         limits, usage = {}, {}
     medians, slowest = _latencies(timeline)
