@@ -26,9 +26,9 @@ from sunder.harness.judging.result import Result, build_result
 from sunder.harness.judging.sources import head_of, history_file
 from sunder.history import journal, plural
 from sunder.history.formats import catalog, edn
-from sunder.history.formats.catalog import GUESS, FormatOptions
+from sunder.history.formats.catalog import GUESS
 from sunder.history.formats.data_types import DATA_TYPES
-from sunder.history.formats.meaning import Reading, doubt_guess
+from sunder.history.formats.meaning import FormatOptions, Reading, doubt_guess
 from sunder.history.formats.notations import IGNORE
 from sunder.history.history import History, Malformed, get_guarantee_options
 from sunder.history.limits import printable, short

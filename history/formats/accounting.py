@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from sunder.history import plural
 from sunder.history.formats.edn import Tagged
-from sunder.history.formats.events import Events, Scalar, scalar, scalar_text
+from sunder.history.formats.events import Events, Scalar, as_list, scalar, scalar_text
 from sunder.history.formats.notations import Steps, field
 from sunder.history.op import Op
 
@@ -134,10 +134,6 @@ def _show_step(step: list[Any]) -> str:
     return f"[:{' '.join(map(scalar_text, step))[:60]}]"
 
 
-def _as_list(value: Any) -> list[Any]:
-    return cast("list[Any]", value) if isinstance(value, list) else [value]
-
-
 def find_unmatched_reads(ops: Iterable[Op], initial: Any) -> str:
     """Says why sunder may have misread the values: no read matches any write, or no read of a map or of a list does.
 
@@ -150,11 +146,11 @@ def find_unmatched_reads(ops: Iterable[Op], initial: Any) -> str:
             return ""
         if op.f == "txn" and op.type in ("invoke", "ok"):
             for f, _, value in op.value:
-                (shown if f == "r" else written).update(_as_list(value))
+                (shown if f == "r" else written).update(as_list(value))
         elif op.type == "invoke" and op.f in ("put", "cas", "add", "enqueue"):
-            written.add(_as_list(op.value)[-1])
+            written.add(as_list(op.value)[-1])
         elif op.type == "ok" and op.f in ("get", "read", "dequeue", "drain"):
-            shown.update(_as_list(op.value))
+            shown.update(as_list(op.value))
     first = cast("dict[Any, Any]", initial).values() if isinstance(initial, dict) else [initial]
     shown -= {None, "", scalar(""), *(each for each in first if isinstance(each, int | str))} - written
     if len(shown) == 1 and all(isinstance(each, int) for each in shown | written):

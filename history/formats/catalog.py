@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import codecs
 import contextlib
-import functools
 import re
 from collections.abc import Iterator, Sequence
 from itertools import chain
 from pathlib import Path
-from typing import Any
 
 import msgspec
-from msgspec import UNSET
 
 from sunder.history import limits
 from sunder.history.formats.edn import SPACE
 from sunder.history.formats.events import Format
-from sunder.history.formats.meaning import Reading, interpret
+from sunder.history.formats.meaning import FormatOptions, Reading, interpret
 from sunder.history.formats.unknown_fields import list_alternatives
 from sunder.history.history import Malformed
 from sunder.history.op import FORMAT
@@ -34,24 +31,6 @@ ends the last complete operation."""
 
 FORMATS = Registry[Sequence[Format]]("formats")
 """The formats of each tool. All of them come from plugins."""
-
-
-class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How to read a history. Options that the user does not set are guessed from the content."""
-
-    format: str = ""
-    model: str = ""
-    initial: Any = UNSET
-    nil_reads: str = ""
-    """What a read of nil from a register means. It replaces the field of the same name in the format."""
-    meanings: dict[str, str] = {}
-    """Maps names of operations in the file to the names that sunder knows, or to `ignore`."""
-    value_field: str = ""
-    """The field that has the value, if values are maps with further fields."""
-    isolation: str = ""
-    """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
-    the level that the system guaranteed. If it guaranteed none, this is the strictest level for transactions and registers, and
-    `ordered-sequential` for other objects."""
 
 
 GUESS = FormatOptions()
@@ -160,21 +139,14 @@ def parse_history(body: bytes, options: FormatOptions = GUESS, folder: Path | No
         known = _beside(known, folder)
     if options.nil_reads:
         known = msgspec.structs.replace(known, nil_reads=options.nil_reads)
-    read = functools.partial(
-        interpret,
-        format=known,
-        model=options.model,
-        initial=options.initial,
-        meanings=options.meanings,
-        value_field=options.value_field,
-    )
     try:
         body = known.rewritten(body)
         alternatives = list_alternatives(events := known.read(body))
-        found = read(events)
+        found = interpret(events, known, options)
         for each in alternatives:
             with contextlib.suppress(Malformed):  # the field cannot have this meaning
-                found = found.with_alternative(read(each.apply(known.read(body))), each.question)
+                other = interpret(each.apply(known.read(body)), known, options)
+                found = found.with_alternative(other, each.question)
         return msgspec.structs.replace(found, message=limits.printable(found.message))
     except Malformed as problem:
         # The message may quote text from the file. This text may be long and contain control characters.

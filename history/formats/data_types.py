@@ -8,7 +8,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.history.formats.edn import Keyword, text_of
-from sunder.history.formats.events import INT64_MAX, Scalar, is_pair, scalar
+from sunder.history.formats.events import INT64_MAX, Scalar, is_pair, is_triple, scalar
 from sunder.history.formats.notations import STEPS, Steps, token
 from sunder.history.history import Malformed
 
@@ -102,9 +102,7 @@ def _offset(value: Any) -> Any:
 
 def _records(value: Any) -> Any:
     records: list[Any] = value or []
-    if not isinstance(value, list | None) or not all(
-        isinstance(r, list) and len(cast("list[Any]", r)) == 3 and isinstance(r[1], int) for r in records
-    ):
+    if not isinstance(value, list | None) or not all(is_triple(r) and isinstance(r[1], int) for r in records):
         raise _wrong("a poll must return a list of [partition offset record]", value)
     return [[key_of(key), offset, scalar(record)] for key, offset, record in records]
 
@@ -112,9 +110,7 @@ def _records(value: Any) -> Any:
 def _changes(value: Any) -> Any:
     """The changes `[position key value]` that a watch delivered."""
     records: list[Any] = value or []
-    if not isinstance(value, list | None) or not all(
-        isinstance(r, list) and len(cast("list[Any]", r)) == 3 for r in records
-    ):
+    if not isinstance(value, list | None) or not all(map(is_triple, records)):
         raise _wrong("a watch must return a list of [position key value]", value)
     return [[position, key_of(key), _text(content)] for position, key, content in records]
 
@@ -142,11 +138,11 @@ def _steps(value: Any) -> list[Any]:
     for step in cast("list[Any]", value):
         if is_pair(step) and _name(step[0]) in ("r", "read"):
             step = [*step, None]  # noqa: PLW2901  some tools leave out the result of a read that has none
-        if not isinstance(step, list) or len(cast("list[Any]", step)) != 3 or _name(step[0]) not in STEPS:
+        if not is_triple(step) or _name(step[0]) not in STEPS:
             raise Malformed(
                 f"a transaction step must be [f key value], where f is r, w or append; got {text_of(step)[:40]}"
             )
-        f, key, content = cast("list[Any]", step)
+        f, key, content = step
         kind = STEPS[_name(f)]
         steps.append([kind, scalar(key), _one_or_many(content) if kind == "r" else scalar(content)])
     return steps

@@ -6,8 +6,8 @@ Vectors become Python lists, and maps become dicts. The classes below stand for 
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from fractions import Fraction
-from math import isnan
 from typing import Any, NoReturn, cast
 
 from sunder.history import limits
@@ -38,14 +38,12 @@ class Set(list[Any]):
     __slots__ = ()
 
 
+@dataclass(slots=True, eq=False)
 class Tagged:
     """A value with an unknown tag, `#tag value`."""
 
-    __slots__ = ("tag", "value")
-
-    def __init__(self, tag: str, value: Any) -> None:
-        self.tag = tag
-        self.value = value
+    tag: str
+    value: Any
 
 
 class Pairs(list[tuple[Any, Any]]):
@@ -90,6 +88,7 @@ _ESCAPE = re.compile(r"\\(u[0-9a-fA-F]{4}|[0-7]{1,3}|.)", re.DOTALL)
 _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "b": "\b", "f": "\f"}
 _CHARS = {"newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f"}
 _NUMBERS = {"##NaN": float("nan"), "##Inf": float("inf"), "##-Inf": float("-inf")}
+_NUMBER_NAMES = {repr(number): name for name, number in _NUMBERS.items()}
 _WORDS: dict[str, Any] = {"nil": None, "true": True, "false": False, **_NUMBERS}
 _ENDS = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 _RECORD = re.compile(r"#[\w.-]+\.[\w-]+")
@@ -332,7 +331,7 @@ def text_of(value: Any) -> str:  # noqa: PLR0912  one case for each type
         case bool():
             return "true" if value else "false"
         case float():
-            return _float(value)
+            return _NUMBER_NAMES.get(repr(value), repr(value))
         case int() | Fraction():
             return str(value)
         case Tagged():
@@ -355,14 +354,6 @@ def text_of(value: Any) -> str:  # noqa: PLR0912  one case for each type
 
 def _join_items(begin: str, items: Iterable[Any], end: str) -> str:
     return f"{begin}{' '.join(map(text_of, items))}{end}"
-
-
-def _float(value: float) -> str:
-    if isnan(value):
-        return "##NaN"
-    if value in (float("inf"), float("-inf")):
-        return "##Inf" if value > 0 else "##-Inf"
-    return repr(value)
 
 
 _QUOTED = str.maketrans({'"': '\\"', "\\": "\\\\", "\n": "\\n", "\t": "\\t", "\r": "\\r"})

@@ -1,7 +1,7 @@
 """The events in a file from another tool, before they are interpreted."""
 
 import re
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Sequence
 from itertools import accumulate, chain, count
 from math import inf
 from operator import sub
@@ -72,13 +72,23 @@ class Events:
         self.time += time
         self.clients += range(first, len(self))
 
-    def select(self, type: str, names: Container[str] | None = None) -> list[int]:
-        """Returns the positions of the clients' events of this type. With `names`, only of these operations."""
-        types, f = self.type, self.f
-        return [row for row in self.clients if types[row] == type and (names is None or f[row] in names)]
+    def pick(self, rows: Sequence[int]) -> "Events":
+        """Returns a copy with the events at these positions, in this order. Both share `dropped`."""
+        found = Events(lambda row: self.line(rows[row]))
+        found.timed, found.dropped = self.timed, self.dropped
+        for row in rows:
+            more = self.more.get(row, {})
+            found.append(
+                self.process[row], self.type[row], self.f[row], self.value[row], self.time[row], **more
+            )
+        return found
 
-    def get_values(self, rows: Iterable[int]) -> Iterator[Any]:
-        return map(self.value.__getitem__, rows)
+    def list_values(self, type: str, names: Container[str] | None = None) -> list[Any]:
+        """Returns the values of the clients' events of this type. With `names`, only of these operations."""
+        types, f, values = self.type, self.f, self.value
+        return [
+            values[row] for row in self.clients if types[row] == type and (names is None or f[row] in names)
+        ]
 
     def list_names(self) -> set[str]:
         """Returns the names of the clients' operations."""
@@ -117,11 +127,9 @@ def chronological(events: Events) -> Events:
         name if name == "nemesis" else client
         for name, client in zip(names, clients_of(names, times), strict=True)
     ]
-    order = [(calls[number][over], clients[number]) for _, over, number in in_order(times)]
-    found = Events(lambda row: events.line(order[row][0]))
-    for row, client in order:
-        more = events.more.get(row, {})
-        found.append(client, events.type[row], events.f[row], events.value[row], events.time[row], **more)
+    order = in_order(times)
+    found = events.pick([calls[number][over] for _, over, number in order])
+    found.process = [clients[number] for _, _, number in order]
     return found
 
 
@@ -156,6 +164,14 @@ def clients_of(names: Iterable[int | str], calls: Iterable[tuple[float, float | 
 
 def is_pair(value: Any) -> TypeGuard[list[Any]]:
     return isinstance(value, list) and len(value) == 2  # pyright: ignore[reportUnknownArgumentType]  a cast would cost a call
+
+
+def is_triple(value: Any) -> TypeGuard[list[Any]]:
+    return isinstance(value, list) and len(cast("list[Any]", value)) == 3
+
+
+def as_list(value: Any) -> list[Any]:
+    return cast("list[Any]", value) if isinstance(value, list) else [value]
 
 
 def filled_fields(value: Any) -> set[Any]:

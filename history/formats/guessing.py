@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Any, cast
 
 from sunder.history.formats.data_types import DATA_TYPES, DataType
 from sunder.history.formats.edn import Set
-from sunder.history.formats.events import Events, filled_fields, is_pair, scalar
+from sunder.history.formats.events import Events, as_list, filled_fields, is_pair, scalar
 from sunder.history.formats.notations import IGNORE, is_number, token
 
 _FIRST = ("txn", "bank", "queue", "unique-ids", "log")
@@ -43,17 +43,15 @@ def guess(events: Events, *, has_pairs: bool) -> str:
         return ""
     if asked <= DATA_TYPES["lock"].operations.keys():
         # Fencing tokens suggest that the locks are leases, which can expire while a client holds them.
-        acquired = (
-            events.value[row]
-            for row in events.clients
-            if events.type[row] == "ok" and events.f[row] == "acquire"
-        )
+        acquired = events.list_values("ok", {"acquire"})
         fenced = any(token(value[1] if is_pair(value) else value) is not None for value in acquired)
         return "lease" if fenced else "lock"
     for name in _FIRST:
         if asked <= DATA_TYPES[name].operations.keys() and asked != {"read"}:
             return misfit(events, DATA_TYPES[name], has_pairs=has_pairs) or name
-    shown = [value[1] if has_pairs and is_pair(value) else value for value in _read(events)]
+    shown = [
+        value[1] if has_pairs and is_pair(value) else value for value in events.list_values("ok", _READS)
+    ]
     if asked == {"read"} and (_has(shown, dict) or _balances(shown)):
         return "bank"
     if asked == {"insert"} and _has_sides(events):
@@ -101,11 +99,6 @@ def _has(shown: list[Any], kind: type[Any]) -> bool:
     return any(isinstance(value, kind) for value in shown)
 
 
-def _read(events: Events) -> Iterator[Any]:
-    """Yields the result of each successful read."""
-    return events.get_values(events.select("ok", _READS))
-
-
 def misfit(events: Events, model: DataType, *, has_pairs: bool) -> str:
     """Describes the problem if clients wrote only single values to a register, queue or set, but read lists or maps.
 
@@ -125,7 +118,7 @@ def misfit(events: Events, model: DataType, *, has_pairs: bool) -> str:
         }
         return {cls for cls in (list, dict) if any(issubclass(each, cls) for each in types)}
 
-    shown = find_containers(_read(events))
+    shown = find_containers(events.list_values("ok", _READS))
     writes = (events.value[row] for row in events.clients if events.f[row] not in _READS)
     return (
         f"writes of single values and reads of lists or maps, which sunder cannot judge; {ASK_FOR_FIELD}"
@@ -151,8 +144,7 @@ def _only_maps(events: Events) -> str:
     """Describes the problem if all messages or elements that clients received are maps, but no client sent a map."""
     received: list[Any] = []
     for row in events.clients:
-        value = events.value[row]
-        several = cast("list[Any]", value if isinstance(value, list) else [value])
+        several = as_list(events.value[row])
         if events.f[row] in _OBSERVING and events.type[row] == "ok":
             received += several
         elif _has(several, dict):
@@ -169,9 +161,7 @@ def _set_or_counter(events: Events, asked: set[str], shown: list[Any]) -> str:
     """Returns the model of a set or of a counter, depending on the values `shown` by reads."""
     if "broadcast" in asked:
         return "set-full"
-    invoked = [row for row in events.clients if events.type[row] == "invoke"]
-    added = [events.value[row] for row in invoked if events.f[row] in _ADDS]
-    amounts = [value[1] if is_pair(value) else value for value in added]
+    amounts = [value[1] if is_pair(value) else value for value in events.list_values("invoke", _ADDS)]
     negative = any(isinstance(amount, int) and amount < 0 for amount in amounts)
     final = any(more.get("final") for more in events.more.values())
     # Jepsen's counter can only grow. Maelstrom's counter can also shrink, and only its final reads must be right.
@@ -185,6 +175,7 @@ def _set_or_counter(events: Events, asked: set[str], shown: list[Any]) -> str:
     if not asked <= DATA_TYPES["set"].operations.keys():
         return "a counter whose reads do not return a number, which sunder cannot judge"
     # In the model `set`, all reads come after the last add.
+    invoked = (row for row in events.clients if events.type[row] == "invoke")
     first_read = next((row for row in invoked if events.f[row] in _READS), -1)
     return "set" if first_read > max(row for row in events.clients if events.f[row] in _ADDS) else "set-full"
 
@@ -204,7 +195,7 @@ def _balances(shown: list[Any]) -> bool:
 
 def _has_sides(events: Events) -> bool:
     """Whether all values have the form `[key [a nil]]` or `[key [nil b]]`, as in Jepsen's adya workload."""
-    values = [events.value[row] for row in events.clients if events.type[row] == "invoke"]
+    values = events.list_values("invoke")
     return all(is_pair(value) and is_pair(value[1]) and value[1].count(None) == 1 for value in values)
 
 
@@ -215,19 +206,19 @@ def pairs_everywhere(events: Events) -> bool:
     """
 
     def have_keys(type: str) -> bool:
-        if not _are_pairs(events.get_values(events.select(type))):
+        if not _are_pairs(events.list_values(type)):
             return False
         # A cas without a key is `[old new]`, and both values may be pairs. But a key is never a pair.
-        swaps = [*events.get_values(events.select(type, _CAS))]
+        swaps = events.list_values(type, _CAS)
         return _are_pairs(value for _, value in swaps) and not any(is_pair(key) for key, _ in swaps)
 
     if not have_keys("invoke"):
         return False
-    observed = [*events.get_values(events.select("invoke", _OBSERVING))]
-    lists = (cast("Any", value) for value in _read(events) if isinstance(value, list))
+    observed = events.list_values("invoke", _OBSERVING)
+    lists = (cast("Any", value) for value in events.list_values("ok", _READS) if isinstance(value, list))
     if observed and all(value is None for _, value in observed) and _are_pairs(lists):
         return True
-    return have_keys("ok") and bool(events.select("invoke", _KEYED) or events.select("ok", _KEYED))
+    return have_keys("ok") and bool(events.list_values("invoke", _KEYED) or events.list_values("ok", _KEYED))
 
 
 def _are_pairs(values: Iterable[Any]) -> bool:
@@ -243,7 +234,7 @@ def is_keyed(events: Events, model: DataType, *, has_pairs: bool) -> bool:
     if model.name == "write-skew":
         return _has_sides(events)
     if model.checker == "counter":  # an amount is never a pair
-        return all(is_pair(events.value[row]) for row in events.clients if events.type[row] == "invoke")
+        return _are_pairs(events.list_values("invoke"))
     if not model.operations:
         return _independent(events)
     return model.name != "log" and has_pairs
@@ -251,5 +242,5 @@ def is_keyed(events: Events, model: DataType, *, has_pairs: bool) -> bool:
 
 def _independent(events: Events) -> bool:
     """Guesses whether the values contain keys. They do if all have the form `[key value]`, and some are `[key nil]`."""
-    values = [events.value[row] for row in events.clients if events.type[row] in ("invoke", "ok")]
-    return all(is_pair(value) for value in values) and any(value[1] is None for value in values)
+    values = events.list_values("invoke") + events.list_values("ok")
+    return _are_pairs(values) and any(value[1] is None for value in values)

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, cast
 
 from msgspec import UNSET
 
-from sunder.history.formats.events import Scalar, scalar_text
+from sunder.history.formats.events import Scalar, as_list, scalar_text
 from sunder.history.history import NEVER, match_events
 from sunder.history.op import Op
 
@@ -172,7 +172,7 @@ def old_messages(ops: list[Op]) -> list[Scalar]:
     client had sent, or was empty."""
     for op, asked in match_events(ops):
         if op.type == "ok" and op.f in ("dequeue", "drain") and asked is not None:
-            values: list[Scalar] = cast("Any", op).value if isinstance(op.value, list) else [op.value]
+            values: list[Scalar] = as_list(op.value)
             known = (at for at, value in enumerate(values) if value is None or (op.key, value) in sent)
             first = values[: next(known, len(values))]
             if asked.index < used.get(op.key, NEVER):

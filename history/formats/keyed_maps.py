@@ -26,13 +26,12 @@ class _Parts(NamedTuple):
     rest: Map
 
 
-def select_value_field(events: Events, name: str, dropped: set[str]) -> None:
+def select_value_field(events: Events, name: str) -> None:
     """Replaces each map that has this field with the field's value. A map keeps the fields that name its key.
 
-    Adds what else the answers contain to `dropped`. Raises Malformed if no map has the field.
+    Adds what else the answers contain to `events.dropped`. Raises Malformed if no map has the field.
     """
-    requests = (row for row in events.clients if events.type[row] == "invoke")
-    reads = [events.value[row] for row in requests if _OPERATIONS.get(events.f[row]) == "get"]
+    reads = events.list_values("invoke", {f for f, meaning in _OPERATIONS.items() if meaning == "get"})
     keys, rows = {*_KEYS, *(each for read in reads for each in filled_fields(read))} - {name}, set[int]()
 
     def select(value: Any, row: int) -> Any:
@@ -48,7 +47,7 @@ def select_value_field(events: Events, name: str, dropped: set[str]) -> None:
         is_keyed = value is events.value[row] and "key" not in events.more.get(row, ())
         needed = keys.union(_EXPECTED if _OPERATIONS.get(events.f[row]) == "cas" else ())
         kept = {field: each for field, each in whole.items() if is_keyed and field in needed}
-        keep_version(events, row, {f: each for f, each in whole.items() if f not in (name, *kept)}, dropped)
+        keep_version(events, row, {f: each for f, each in whole.items() if f not in (name, *kept)})
         content = select(whole[name], row)
         return kept | {"value": content} if kept else content
 
@@ -58,11 +57,11 @@ def select_value_field(events: Events, name: str, dropped: set[str]) -> None:
         raise Malformed(f"no value is a map with the field :{name}; correct --value-field")
 
 
-def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
+def unwrap_keyed_maps(events: Events) -> None:
     """Moves the keys out of the values, if all changes are such maps. Otherwise, changes nothing.
 
     The key is in the fields that reads ask for. If they ask for nothing, it is in a field such as `key`. The value is in
-    the remaining field. Adds what else the answers contain to `dropped`.
+    the remaining field. Adds what else the answers contain to `events.dropped`.
     """
     reads: list[Any] = []
     writes: list[tuple[str, Map]] = []
@@ -89,7 +88,7 @@ def unwrap_keyed_maps(events: Events, dropped: set[str]) -> None:
         events.value[row] = value
         if name is not None:
             events.more.setdefault(row, {})["key"] = name
-        keep_version(events, row, rest, dropped)
+        keep_version(events, row, rest)
         # A field such as `:applied false` may say that the change was refused.
         is_change = events.type[row] == "ok" and _OPERATIONS[events.f[row]] != "get"
         if is_change and any(each is False and field not in sent for field, each in rest.items()):

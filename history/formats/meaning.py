@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, cast
 
 import msgspec
@@ -78,6 +78,24 @@ MAPS_UNCLEAR = (
 )
 
 
+class FormatOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """How to read a history. Options that the user does not set are guessed from the content."""
+
+    format: str = ""
+    model: str = ""
+    initial: Any = UNSET
+    nil_reads: str = ""
+    """What a read of nil from a register means. It replaces the field of the same name in the format."""
+    meanings: dict[str, str] = {}
+    """Maps names of operations in the file to the names that sunder knows, or to `ignore`."""
+    value_field: str = ""
+    """The field that has the value, if values are maps with further fields."""
+    isolation: str = ""
+    """The isolation level that transactions must have, or the consistency level of other objects. By default, this is
+    the level that the system guaranteed. If it guaranteed none, this is the strictest level for transactions and registers, and
+    `ordered-sequential` for other objects."""
+
+
 class Reading(msgspec.Struct, frozen=True, kw_only=True):
     """A history from another tool, and how it was interpreted."""
 
@@ -120,22 +138,14 @@ class Ambiguity(msgspec.Struct, frozen=True):
     """Whether `other` allows everything that the first reading allows. Its anomalies then hold in both readings."""
 
 
-def interpret(
-    events: Events,
-    format: Format,
-    *,
-    model: str = "",
-    initial: Any = UNSET,
-    meanings: Mapping[str, str] = {},
-    value_field: str = "",
-) -> Reading:
+def interpret(events: Events, format: Format, options: FormatOptions) -> Reading:
     """Translates the events of a file.
 
-    `model` and `initial` are taken from the events unless they are given. `meanings` renames operations. `value_field`
-    names the field of maps that has the value. Raises Malformed if an event is invalid or an option does not fit.
+    The model and the initial values are taken from the events unless `options` has them. Raises Malformed if an event is
+    invalid or an option does not fit.
     """
-    dropped = events.dropped
-    events = _normalise(events, format, model=model, meanings=meanings, value_field=value_field)
+    model, initial, dropped = options.model, options.initial, events.dropped
+    events = _normalise(events, format, options)
     if not events.timed:
         format = msgspec.structs.replace(format, timed=False)
     several, certain = as_transactions(events) if model in ("", "txn") else (None, False)
@@ -148,7 +158,7 @@ def interpret(
     if name == "set-full" and not model and _is_replicated_set(events, format):
         name = "g-set"
     if name not in DATA_TYPES:
-        history = History(_header(format, UNJUDGED, {}), translate(events, UNJUDGED, keyed=False))
+        history = History(_header(format, UNJUDGED, {}), translate(events, UNJUDGED, Answers(), keyed=False))
         what = f"read as {format.called} " + (
             f"of {name}" if name else "without successful client operations"
         )
@@ -163,7 +173,7 @@ def interpret(
         chosen = _weaken_guess(chosen, events)
     chosen = _with_versions(chosen, events, dropped)
     answers = Answers(nil_is_failure=chosen.checker == "counter" and format.nil_reads == "anything")
-    ops = translate(events, chosen, keyed=is_keyed(events, chosen, has_pairs=has_pairs), answers=answers)
+    ops = translate(events, chosen, answers, keyed=is_keyed(events, chosen, has_pairs=has_pairs))
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
     dropped |= answers.dropped
 
@@ -187,7 +197,7 @@ def interpret(
         )
         return found.with_ambiguity(Ambiguity(read_as(unordered), SET_UNCLEAR))
     if name == "register" and several:
-        other = interpret(several, format, model="txn", initial=initial)
+        other = interpret(several, format, FormatOptions(model="txn", initial=initial))
         if not doubt_guess(other):
             found = msgspec.structs.replace(found, is_guessed=False)
         return found.with_ambiguity(Ambiguity(other, MAPS_UNCLEAR, is_weaker=False))
@@ -201,23 +211,20 @@ def _is_replicated_set(events: Events, format: Format) -> bool:
     return "broadcast" in names or (has_final_reads and names <= {"add", "read"})
 
 
-def _normalise(
-    events: Events, format: Format, *, model: str, meanings: Mapping[str, str], value_field: str
-) -> Events:
+def _normalise(events: Events, format: Format, options: FormatOptions) -> Events:
     """Returns the events in the usual order and notation. Adds what is lost to `events.dropped`."""
-    dropped = events.dropped
     if format.syntax is not None:
         events = chronological(events)
     move_keys_to_invocations(events)
-    if meanings:
-        events = rename_operations(events, meanings, dropped)
+    if options.meanings:
+        events = rename_operations(events, options.meanings)
     mark_usual_transactions(events)
     accounting.note_parts(events)
-    if value_field:
-        select_value_field(events, value_field, dropped)
-    if model != "txn" and (not model or DATA_TYPES[model].operations):
-        unwrap_keyed_maps(events, dropped)
-    return _in_range(usual(events, dropped))
+    if options.value_field:
+        select_value_field(events, options.value_field)
+    if options.model != "txn" and (not options.model or DATA_TYPES[options.model].operations):
+        unwrap_keyed_maps(events)
+    return _in_range(usual(events))
 
 
 def doubt_guess(reading: Reading) -> str:
@@ -269,7 +276,7 @@ def _weaken_guess(chosen: DataType, events: Events) -> DataType:
     `eventual` too, because the transfers may be missing from the history.
     """
     weaker = {"counter": "eventual", "bank": "ordered-sequential"}
-    if chosen.checker == "bank" and not any(events.f[row] == "transfer" for row in events.clients):
+    if chosen.checker == "bank" and "transfer" not in events.list_names():
         weaker["bank"] = "eventual"
     if chosen.checker not in weaker or "consistency" not in chosen.parameters:
         return chosen
@@ -375,7 +382,7 @@ def _operations(events: Events, model: DataType, *, keyed: bool) -> dict[str, Op
     if not model.operations:
         convert = data if model.checker else plain
         return {f: Operation(f, convert, convert) for f in set(events.f)}
-    messages = events.get_values(events.select("invoke", {"enqueue"})) if model.checker == "queue" else ()
+    messages = events.list_values("invoke", {"enqueue"}) if model.checker == "queue" else ()
     sent = {scalar(value[1] if keyed else value) for value in messages if isinstance(value, list)}
     if not sent:
         return model.operations
@@ -460,12 +467,11 @@ class Answers:
                 raise Malformed(f"{problem}; use an intact copy or another model")
 
 
-def translate(events: Events, model: DataType, *, keyed: bool, answers: Answers | None = None) -> list[Op]:
+def translate(events: Events, model: DataType, answers: Answers, *, keyed: bool) -> list[Op]:
     """Translates events into sunder's operations. If `keyed`, the values in the file have the form `[key value]`.
 
     Raises Malformed if a completion has no invocation, or if a value does not fit the model.
     """
-    answers = answers or Answers()
     operations = _accepting_text(events, model, _operations(events, model, keyed=keyed))
     open_of, ops = dict[int | str, int](), list[Op]()
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Any, TypeGuard, cast
+from typing import Annotated, Any, cast
 
 import msgspec
 
 from sunder.history.formats.edn import Pairs, Set
-from sunder.history.formats.events import INT64_MAX, Events, is_pair
+from sunder.history.formats.events import INT64_MAX, Events, as_list, is_pair, is_triple
 from sunder.history.history import NEVER, Malformed
 
 STEPS = {"r": "r", "read": "r", "w": "w", "write": "w", "append": "append"}
@@ -75,26 +75,20 @@ def mark_usual_transactions(events: Events) -> None:
             events.value[row] = Steps(value)
 
 
-def rename_operations(events: Events, meanings: Mapping[str, str], dropped: set[str]) -> Events:
-    """Gives the clients' operations the names in `meanings`. Removes those that mean IGNORE, and adds them to `dropped`."""
-    rows: list[int] = []
-    found = Events(lambda row: events.line(rows[row]))
-    found.timed = events.timed
-    for row, (process, f) in enumerate(zip(events.process, events.f, strict=True)):
-        meaning = f if process == "nemesis" else meanings.get(f)
-        if meaning == IGNORE and process != "nemesis":
-            dropped.add(f"the operation :{f[:40]}")
-            continue
-        more = events.more.get(row, {})
-        found.append(process, events.type[row], meaning or f, events.value[row], events.time[row], **more)
-        rows.append(row)
+def rename_operations(events: Events, meanings: Mapping[str, str]) -> Events:
+    """Gives the clients' operations the names in `meanings`. Removes those that mean IGNORE, and adds them to `events.dropped`."""
+    ignored = {row for row in events.clients if meanings.get(events.f[row]) == IGNORE}
+    events.dropped.update(f"the operation :{events.f[row][:40]}" for row in ignored)
+    found = events.pick([row for row in range(len(events)) if row not in ignored])
+    for row in found.clients:
+        found.f[row] = meanings.get(found.f[row]) or found.f[row]
     return found
 
 
-def usual(events: Events, dropped: set[str]) -> Events:
+def usual(events: Events) -> Events:
     """Returns the events in the usual notation. Raises Malformed if only some events name their process.
 
-    Adds to `dropped` what the usual notation cannot express.
+    Adds to `events.dropped` what the usual notation cannot express.
 
     Elle's examples have no `:f`, sometimes no `:process`, and sometimes only completions. Some tools write transactions as
     `:read` and `:write`. Jepsen's kafka workload writes each operation as a list of steps.
@@ -108,12 +102,12 @@ def usual(events: Events, dropped: set[str]) -> Events:
     if asked <= {"acquire", "release"}:
         _name_locks(events, clients)
         _add_tokens(events, clients)
-    _unpair_versions(events, clients, dropped)
+    _unpair_versions(events, clients)
     if asked & _SENDING:
-        _without_versions(events, clients, dropped)
+        _without_versions(events, clients)
     for row, more in events.more.items():
         if "other" in more and events.process[row] != "nemesis":
-            keep_version(events, row, more["other"], dropped)
+            keep_version(events, row, more["other"])
     if "dequeue" in asked:
         _accept_empty_dequeues(events, clients)
     if not (asked <= _LOG or asked <= {"", "txn", "read", "write"}):
@@ -149,14 +143,14 @@ def _add_tokens(events: Events, clients: list[int]) -> None:
                     events.value[row] = fence
 
 
-def _unpair_versions(events: Events, clients: list[int], dropped: set[str]) -> None:
-    reads = events.get_values(events.select("invoke", {"read"}))
+def _unpair_versions(events: Events, clients: list[int]) -> None:
+    reads = events.list_values("invoke", {"read"})
     if any(is_pair(value) and value[1] == [None, None] for value in reads):
         # In Jepsen's tests of etcd, registers have values such as `[key [version value]]`. Reads ask for `[key [nil nil]]`.
         for row in clients:
             if is_pair(value := events.value[row]) and is_pair(value[1]):
                 events.value[row] = [value[0], value[1][1]]
-                keep_version(events, row, {"version": value[1][0]}, dropped)
+                keep_version(events, row, {"version": value[1][0]})
 
 
 def _accept_empty_dequeues(events: Events, clients: list[int]) -> None:
@@ -176,13 +170,13 @@ def _accept_empty_dequeues(events: Events, clients: list[int]) -> None:
             del events.more[row]["error"]
 
 
-def keep_version(events: Events, row: int, fields: dict[Any, Any], dropped: set[str]) -> None:
-    """Keeps the version among the `fields` that an answer has besides its value. Adds other named ones to `dropped`."""
+def keep_version(events: Events, row: int, fields: dict[Any, Any]) -> None:
+    """Keeps the version among the `fields` that an answer has besides its value. Adds other named ones to `events.dropped`."""
     for name, value in fields.items() if events.type[row] == "ok" else ():
         if type(value) is int and VERSION.fullmatch(str(name)):
             events.more.setdefault(row, {}).setdefault("versions", {})[str(name).removeprefix(":")] = value
         elif value is not None and not isinstance(name, tuple):
-            dropped.add(field(name))
+            events.dropped.add(field(name))
 
 
 def field(name: Any) -> str:
@@ -190,7 +184,7 @@ def field(name: Any) -> str:
     return f"the field :{str(name).removeprefix(':')[:40]} of answers"
 
 
-def _without_versions(events: Events, clients: list[int], dropped: set[str]) -> None:
+def _without_versions(events: Events, clients: list[int]) -> None:
     """Replaces answers such as `{:value 1 :version 5}` or `[1 5]` with the value that the client sent.
 
     The answers to writes show which entry is the value.
@@ -219,20 +213,20 @@ def _without_versions(events: Events, clients: list[int], dropped: set[str]) -> 
         value = events.value[row]
         if events.type[row] == "invoke":
             sent[events.process[row]] = value
-        elif events.f[row] in _SENDING or events.f[row] in _SHOWING:
+        elif events.f[row] in _SENDING or events.f[row] in SHOWING:
             answer = _without_key(value, sent.get(events.process[row]))
             plain = _at(places[0], answer)
             events.value[row] = plain if answer is value else [value[0], plain]
             several = cast("list[Any]", answer) if isinstance(plain, list) else [answer]
             for each in several if plain is not answer else ():
                 rest = {place: entry for place, entry in _entries(each).items() if place != places[0]}
-                keep_version(events, row, rest, dropped)
+                keep_version(events, row, rest)
 
 
 _SENDING = frozenset({"write", "w", "set", "put", "enqueue", "add"})
 """Operations that send a value, and may return it together with a version."""
 
-_SHOWING = frozenset({"read", "r", "get", "dequeue", "drain"})
+SHOWING = frozenset({"read", "r", "get", "dequeue", "drain"})
 
 
 def _without_key(value: Any, asked: Any) -> Any:
@@ -266,7 +260,7 @@ def _repeat_writes(events: Events) -> None:
     """Adds the writes of each transaction to its answer, if the answers contain only the reads. If an answer repeats a
     written value with a version, removes this version."""
     sent: dict[int | str, Any] = {}
-    answers = events.get_values(events.select("ok"))
+    answers = events.list_values("ok")
     # Among answers that repeat their writes, one that does not is incomplete.
     have_writes = any(not _is_read(step) for each in answers if first_step(each) for step in each)
     for row in events.clients:
@@ -297,16 +291,12 @@ def _is_read(step: Any) -> bool:
 def _adds_version(asked: Any, answer: Any) -> bool:
     """Whether the answer to a write contains more than the value that the client sent."""
     return (
-        _is_step(asked)
-        and _is_step(answer)
+        is_triple(asked)
+        and is_triple(answer)
         and not _is_read(asked)
         and _is_single(asked[2])
         and isinstance(answer[2], _NESTED)
     )
-
-
-def _is_step(value: Any) -> TypeGuard[list[Any]]:
-    return isinstance(value, list) and len(cast("list[Any]", value)) == 3
 
 
 def _registers_of_lists(events: Events, clients: list[int]) -> None:
@@ -314,11 +304,12 @@ def _registers_of_lists(events: Events, clients: list[int]) -> None:
 
     def find_steps(values: Iterable[Any]) -> list[list[Any]]:
         lists = (cast("list[Any]", value) for value in values if isinstance(value, list))
-        return [step for each in lists for step in each if _is_step(step) and isinstance(step[2], list)]
+        return [step for each in lists for step in each if is_triple(step) and isinstance(step[2], list)]
 
-    unusual = [value for value in events.get_values(clients) if type(value) is not Steps]
+    values = [events.value[row] for row in clients]
+    unusual = [value for value in values if type(value) is not Steps]
     if any(STEPS.get(str(step[0])) == "w" for step in find_steps(unusual)):
-        for step in find_steps(events.get_values(clients)):
+        for step in find_steps(values):
             step[2] = tuple(step[2])
         for row in clients:
             if type(events.value[row]) is Steps:
@@ -329,7 +320,7 @@ def returns_text(events: Events) -> bool:
     """Whether clients sent numbers, but got them back as text, as from Redis."""
 
     def shows_number(kind: str) -> bool:
-        values = (value for value in events.get_values(events.select(kind)) if type(value) is not Steps)
+        values = (value for value in events.list_values(kind) if type(value) is not Steps)
         parts = (part for value in values for part in (value if first_step(value) else [value]))
         return any(map(is_number, map(_last, parts)))
 
@@ -455,18 +446,12 @@ def _name_clients(events: Events) -> None:
 def _with_invocations(events: Events) -> Events:
     """Adds an invocation for each transaction, because the file has only completions. As a result, all transactions
     overlap."""
-    rows: list[int] = []
-    found = Events(lambda row: events.line(rows[row]))
+    rows = [*events.clients, *range(len(events))]
+    found = events.pick(rows)
     found.timed = False
-    clients = events.clients
-    for kind, some in (("invoke", clients), ("", range(len(events)))):
-        for row in some:
-            process = "nemesis" if events.process[row] == "nemesis" else row
-            more = events.more.get(row, {})
-            found.append(
-                process, kind or events.type[row], events.f[row], events.value[row], events.time[row], **more
-            )
-            rows.append(row)
+    found.type[: len(events.clients)] = ["invoke"] * len(events.clients)
+    for row in found.clients:
+        found.process[row] = rows[row]
     return found
 
 
@@ -514,7 +499,7 @@ def _log(events: Events) -> Events:
 
 def _step(value: Any) -> list[Any]:
     """Returns a step as [name, ...]. Some tools write keywords with their colon in JSON."""
-    step = cast("list[Any]", value if isinstance(value, list) else [value])
+    step = as_list(value)
     return [str(step[0]).removeprefix(":"), *step[1:]]
 
 

@@ -14,8 +14,9 @@ from itertools import groupby, islice
 from typing import Any, NamedTuple
 
 from sunder.history.formats.edn import Tagged
-from sunder.history.formats.events import Events, chronological, scalar
+from sunder.history.formats.events import Events, as_list, chronological, scalar
 from sunder.history.formats.guessing import pairs_everywhere
+from sunder.history.formats.notations import SHOWING
 from sunder.history.history import Malformed
 
 SECONDS_MAX = 9e9
@@ -40,7 +41,6 @@ _OF_SENDERS = re.compile(
 )
 """Each matches the words in the names of such fields."""
 
-_READS = frozenset({"read", "r", "get", "dequeue", "drain"})
 
 _GO_ZONE = re.compile(r" ([+-]\d{4}) [A-Z+-]\w*(?: m=\S+)?$")
 _TIME_OF_DAY = re.compile(r"\d\d:\d\d:\d\d")
@@ -149,12 +149,9 @@ def _sort_by_times(events: Events, times: dict[int, int]) -> Events:
 
 
 def _with_times(events: Events, times: dict[int, int]) -> Events:
-    timed, time = Events(events.line), 0
-    for row, process in enumerate(events.process):
-        time = times.get(row, time)
-        timed.append(
-            process, events.type[row], events.f[row], events.value[row], time, **events.more.get(row, {})
-        )
+    timed, time = events.pick(range(len(events))), 0
+    for row in range(len(events)):
+        timed.time[row] = time = times.get(row, time)
     return timed
 
 
@@ -206,10 +203,9 @@ def _keeps_values_apart(events: Events, keys: dict[int, Any]) -> bool:
     written, shown = set[tuple[Any, Any]](), set[tuple[Any, Any]]()
     for row, key in keys.items():
         value: Any = events.value[row]
-        items: list[Any] = value if isinstance(value, list) else [value]  # pyright: ignore[reportUnknownVariableType]
-        is_read = events.f[row] in _READS
+        is_read = events.f[row] in SHOWING
         if value is not None and (events.type[row] == "ok" or not is_read):
-            (shown if is_read else written).update((key, scalar(each)) for each in items)
+            (shown if is_read else written).update((key, scalar(each)) for each in as_list(value))
     values = {value for _, value in written}
     return bool(shown & written) and not any(value in values for _, value in shown - written)
 
