@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from inspect import getdoc
-from typing import Any, TypedDict, Unpack
+from typing import Any, Concatenate, ParamSpec
 
 import msgspec
 
@@ -20,6 +20,7 @@ from sunder.workloads.invoker import Invoker
 from sunder.workloads.workload import Options, Requests, Workload
 
 Keys = Callable[[Options], list[str]]
+Fields = ParamSpec("Fields")
 
 
 def number_keys(word: str) -> Keys:
@@ -85,17 +86,19 @@ class PassThroughInvoker:
         self._connection.close()
 
 
-class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
+class Declared(Workload, msgspec.Struct, frozen=True):
     """A workload that is defined by the values of these fields. The decorator `workload` creates such workloads."""
 
     name: str
     description: str
+    asks: Callable[[Options], Generator]
+    """Returns the generator of the operations. The pauses between them are added later."""
     checkers: tuple[str, ...]
     values: Mapping[str, Any]
     """Maps each operation to the type of its argument."""
     final_f: str
-    asks: Callable[[Options], Generator]
-    """Returns the generator of the operations. The pauses between them are added later."""
+    invoker_type: Callable[[Any, Any, Options], Invoker]
+    """The class of the invokers."""
     named: Keys = number_keys("k")
     """Returns the keys to read at the end."""
     final_value: Callable[[str, Options], Any] = lambda key, options: None
@@ -112,8 +115,6 @@ class Declared(Workload, msgspec.Struct, frozen=True, kw_only=True):
     content: Content = Content()
     canary_operations: tuple[CanaryOperations, ...] = ()
     may_ignore_key: bool = False
-    invoker_type: Callable[[Any, Any, Options], Invoker]
-    """The class of the invokers."""
 
     @property
     def operations(self) -> tuple[str, ...]:
@@ -163,38 +164,20 @@ class PassThrough(Declared, frozen=True, kw_only=True):
         return Signal(self.name, self.make_read(keys[0], options))
 
 
-class Fields(TypedDict, total=False):
-    """The fields of `Declared` that `workload` takes as arguments. The others come from the decorated function."""
-
-    checkers: tuple[str, ...]
-    values: Mapping[str, Any]
-    final_f: str
-    named: Keys
-    needs: tuple[str, ...]
-    empty_at_first: bool
-    values_grow: bool
-    allows_large_values: bool
-    priority: int
-    content: Content
-    canary_operations: tuple[CanaryOperations, ...]
-    may_ignore_key: bool
-    final_value: Callable[[str, Options], Any]
-    reads: frozenset[str]
-    generation_operations_max: int
-    invoker_type: Callable[[Any, Any, Options], Invoker]
-
-
 def workload(
-    kind: type[Declared] = PassThrough, **fields: Unpack[Fields]
+    kind: Callable[Concatenate[str, str, Callable[[Options], Generator], Fields], Declared] = PassThrough,
+    *args: Fields.args,
+    **fields: Fields.kwargs,
 ) -> Callable[[Callable[[Context, int, Options], Ask]], Declared]:
     """Turns a function into a workload. The function gets the number of an operation and returns this operation.
 
-    The function's name and the first paragraph of its docstring describe the workload.
+    The function's name and the first paragraph of its docstring describe the workload. The other fields of the
+    class `kind` are passed as keywords.
     """
 
     def make_workload(ask: Callable[[Context, int, Options], Ask]) -> Declared:
         name, docstring = ask.__name__.replace("_", "-"), getdoc(ask) or ""
         description = " ".join(docstring.partition("\n\n")[0].split())
-        return kind(name=name, description=description, asks=each(ask), **fields)
+        return kind(name, description, each(ask), *args, **fields)
 
     return make_workload
