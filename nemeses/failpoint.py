@@ -223,9 +223,9 @@ def vary_error(fault: ErrorAtFailpoint, draw: Draw, number: int) -> ErrorAtFailp
     return replace(fault, failpoint=failpoint, starting=True, skip=skip)
 
 
-def _draw_share(draw: Draw, *identity: object) -> float:
-    """Returns a random number that is greater than 0 and less than 1."""
-    return ((draw(*identity) >> 12) + 0.5) / (1 << 52)
+def _draw_delay(draw: Draw, *identity: object) -> float:
+    """Returns an exponentially distributed random number. To sort items by `delay / weight` is a weighted shuffle."""
+    return -math.log(((draw(*identity) >> 12) + 0.5) / (1 << 52))
 
 
 KINDS = {"function": 3, "file": 3, "log": 1}
@@ -344,9 +344,7 @@ class Catalog:
         weights = {name: MOMENTS[kind] / len(own) for kind, own in names.items() for name in own}
         if not (self.samples and weights):
             weights[""] = EXPLORING_WEIGHT
-        chosen = min(
-            weights, key=lambda name: -math.log(_draw_share(draw, "moment", number, name)) / weights[name]
-        )
+        chosen = min(weights, key=lambda name: _draw_delay(draw, "moment", number, name) / weights[name])
         if chosen:
             return [chosen, *new]
         return [
@@ -360,9 +358,7 @@ class Catalog:
         have not been seen.
         """
         known = fnmatch.filter(self.seen, ANY_OPERATION)
-        known.sort(
-            key=lambda name: -math.log(_draw_share(draw, "error", number, name)) * (1 + self.hits[name])
-        )
+        known.sort(key=lambda name: _draw_delay(draw, "error", number, name) * (1 + self.hits[name]))
         kinds = (f"before {verb} *" for verb in ERRORS)
         return [*known[:1], *(k for k in kinds if k not in USUAL_OPERATIONS and not fnmatch.filter(known, k))]
 
@@ -379,7 +375,7 @@ class Catalog:
         sizes = Counter(map(_name_package, self.seen))
         shares = {kind: KINDS[kind] * math.log(1 + n) for kind, n in Counter(map(kind_of, self.seen)).items()}
         kinds = sorted(shares)
-        kinds.sort(key=lambda kind: -math.log(_draw_share(draw, "point-kind", number, kind)) / shares[kind])
+        kinds.sort(key=lambda kind: _draw_delay(draw, "point-kind", number, kind) / shares[kind])
         prefers_rare = draw("point-rare", number) % 2
         own = {"", *(each for each, _ in Counter(filter(None, self._publishers.values())).most_common(1))}
 
@@ -390,6 +386,6 @@ class Catalog:
             )
             weight *= (CODEC_WEIGHT if CODEC.search(name) else 1) / math.sqrt(sizes[_name_package(name)])
             weight /= self.seen[name] ** 2 if prefers_rare else 1
-            return kinds.index(kind_of(name)), -math.log(_draw_share(draw, "point", number, name)) / weight
+            return kinds.index(kind_of(name)), _draw_delay(draw, "point", number, name) / weight
 
         return sorted(self.seen, key=rank)

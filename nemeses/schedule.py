@@ -470,10 +470,7 @@ class _Script(msgspec.Struct, frozen=True):
             lag = max(self.lag, ctx.time - best[0] - (0 if self.ordered else self.lateness_max))
             event = self.queues[chosen][head]
             since = ctx.time if self.unhurried and event.is_restart else self.restarting_since
-            rest = _Script(
-                self.queues, heads, self.end, self.ordered, self.unhurried, self.lateness_max, lag, since
-            )
-            return event.ask, rest
+            return event.ask, msgspec.structs.replace(self, heads=heads, lag=lag, restarting_since=since)
         if left:
             return (Pending(until + self.lag, steady) if until < NEVER else PENDING), self
         return (Pending(self.end + self.lag, True), self) if now < self.end else None
@@ -506,9 +503,11 @@ def follow_schedule(
         # Shrinking may have removed an event that this one waited for.
         after = tuple(positions[order] for order in event.after if order in positions)
         if isinstance(event, TimedOp):
-            return _Event(event.time, event.order, _request(event), after)
-        is_restart, takes = isinstance(event.fault, Restart), takes_nodes(event.fault)
-        return _Event(event.time, event.order, _request(event), after, is_restart, takes)
+            ask = Ask(event.f, event.key, event.value, event.meta, event.thread)
+            return _Event(event.time, event.order, ask, after)
+        fault, meta = event.fault, {"aim": event.aim} if event.aim else {}
+        ask = Ask(tag_of(fault), value=fault, meta=meta, thread=NEMESIS_THREAD)
+        return _Event(event.time, event.order, ask, after, isinstance(fault, Restart), takes_nodes(fault))
 
     return _Script(
         tuple(tuple(prepare_event(event) for event in queue) for queue in queues),
@@ -519,10 +518,3 @@ def follow_schedule(
         lateness_max_ns,
         lag_ns,
     )
-
-
-def _request(event: TimedOp | TimedFault) -> Ask:
-    if isinstance(event, TimedOp):
-        return Ask(event.f, event.key, event.value, event.meta, event.thread)
-    meta = {"aim": event.aim} if event.aim else {}
-    return Ask(tag_of(event.fault), value=event.fault, meta=meta, thread=NEMESIS_THREAD)
