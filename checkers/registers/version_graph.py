@@ -306,16 +306,13 @@ class Expiry:
         found = self._expired.get(graph.key)
         if found is None:
             found = self._expired[graph.key] = graph.closure(
-                id for id in graph.expiring if id in graph.contexts and self.may_have_expired(graph.puts[id])
+                id for id in graph.expiring if id in graph.contexts and self._may_have_expired(graph.puts[id])
             )
         return found
 
-    def may_have_expired(self, put: Operation) -> bool:
-        """Whether the value of a put may have expired by the end of the history."""
-        ttl_seconds = put.invoke.meta.get("ttl_seconds")
-        if not ttl_seconds:
-            return False
-        return self.clocks_differ or self._last_ns - put.invoke.time >= ttl_seconds * 1e9
+    def _may_have_expired(self, put: Operation) -> bool:
+        """Whether the value of a put with a time to live may have expired by the end of the history."""
+        return self.clocks_differ or self._last_ns - put.invoke.time >= put.invoke.meta["ttl_seconds"] * 1e9
 
     def without_expired(
         self, held: Mapping[str, tuple[frozenset[Any], bool]], graph: Graph | None

@@ -16,6 +16,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from sunder.checkers.registers.model import KINDS
+from sunder.checkers.registers.overwrites import get_found_value
 from sunder.checkers.verdict import Anomaly, anomaly
 from sunder.history.history import History, Operation
 from sunder.timeline.operations import get_written_value
@@ -36,9 +37,7 @@ def wrong_versions(history: History, *, exact: bool) -> Iterator[Anomaly]:
     """Yields the first anomaly of each key."""
     for ops in history.by_key(*KINDS).values():
         known = [
-            Versioned(
-                op, version, next(iter(op.value or ()), None) if op.f == "get" else get_written_value(op)
-            )
+            Versioned(op, version, get_found_value(op) if op.f == "get" else get_written_value(op))
             for op in ops
             if op.type == "ok" and op.f != "append" and type(version := op.meta.get("version")) is int
         ]

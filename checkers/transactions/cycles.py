@@ -203,7 +203,7 @@ def _path(
         for b in following(a):
             if b == goal:
                 path = [b, a]
-                while path[-1] != start or len(path) == 1:
+                while path[-1] != start:
                     path.append(before[path[-1]])
                 return path[::-1]
             if b not in before and b != start:
@@ -246,11 +246,7 @@ def cycles(
             and (cycle := Search(_with_reads(ordered, graph, left), left, order).causal())
         ):
             found.append(msgspec.structs.replace(cycle, name="causal-read"))
-        worse = {
-            f"{name}{more}"
-            for name in ("G0", "G1c", "G-single", "G-nonadjacent")
-            for more in (*weaker, f"-{order}")
-        }
+        worse = {name + more for name in _SNAPSHOT for more in (*weaker, f"-{order}")}
         if not names & worse and (
             cycle := search.g_nonadjacent() or _in_either_order(ordered, left, graph, order)
         ):

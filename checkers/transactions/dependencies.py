@@ -27,7 +27,7 @@ from typing import Any, Literal, cast
 import msgspec
 
 from sunder.checkers.isolation_levels import DEFAULT, Guarantee
-from sunder.checkers.transactions.transaction import Transaction, without_first_values
+from sunder.checkers.transactions.transaction import Transaction, value_or_nothing, without_first_values
 from sunder.history.history import NEVER
 
 Kind = Literal["ww", "wr", "rw", "process", "partition", "realtime"]
@@ -294,10 +294,9 @@ class Inference:
         """Returns each version of a list with those that may directly follow it."""
         read_once = set(order)
         unread = [value for value in writers if value not in read_once]
-        following = [(old, new) for old, new in zip([INITIAL, *order], order, strict=False)]
         # Transactions without an answer may have been aborted. So also connect the acknowledged appends directly.
         certain = [value for value in order if self.transactions[writers[value]].status == "ok"]
-        following = list(dict.fromkeys([*following, *pairwise(certain)]))
+        following = list(dict.fromkeys([*pairwise([INITIAL, *order]), *pairwise(certain)]))
         newest = {order[-1] if order else INITIAL, *certain[-1:]}
         # If a transaction made several appends that nobody read, only the first of them can directly follow the
         # newest version that was read.
@@ -380,11 +379,9 @@ class Inference:
     def _list_order(self, key: Any, content: _Key) -> list[Any]:
         """Returns the elements of a list in order, as in its longest read."""
         # Aborted appends may vanish between two reads. They do not affect the order of other appends.
-        lists = [(t, cast("tuple[Any, ...]", read)) for t, read in content.reads if isinstance(read, tuple)]
+        reads = [(t, cast("tuple[Any, ...]", read)) for t, read in content.reads if isinstance(read, tuple)]
         if content.failed:
-            reads = [(t, tuple(e for e in read if e not in content.failed)) for t, read in lists]
-        else:
-            reads = lists
+            reads = [(t, tuple(e for e in read if e not in content.failed)) for t, read in reads]
         if not reads:
             return []
         longest_by, longest = max(reads, key=lambda each: len(each[1]))
@@ -449,12 +446,8 @@ class Inference:
                 elif (key in known and _elements(known[key]) != elements) or elements[
                     len(elements) - len(own[key]) :
                 ] != own[key]:
-                    wanted = (
-                        list(known[key])
-                        if isinstance(known.get(key), tuple)
-                        else known.get(key, list(own[key]))
-                    )
-                    message = f"{FIRST} read {key} as {_format_value(value)}, but its earlier steps require {_format_value(wanted)}"
+                    wanted = known.get(key, own[key])
+                    message = f"{FIRST} read {key} as {value_or_nothing(value)}, but its earlier steps require {value_or_nothing(wanted)}"
                     self._find("internal", key, (t,), message)
                 known[key], own[key] = value, ()
                 continue
@@ -496,19 +489,8 @@ def _elements(read: Any) -> tuple[Any, ...]:
     return () if read is None else (read,)
 
 
-def _version(read: Any) -> Any:
-    elements = _elements(read)
+def _version(elements: tuple[Any, ...]) -> Any:
     return elements[-1] if elements else INITIAL
-
-
-def _format_value(value: Any) -> str:
-    return (
-        "nothing"
-        if value is None
-        else str(list(_elements(value)))
-        if isinstance(value, tuple)
-        else str(value)
-    )
 
 
 def find_suspects(graph: Graph, found: list[Transaction], committed: list[int]) -> list[int]:

@@ -98,8 +98,7 @@ def find_lost_commits(
                 if step.f == "append":
                     wrote, left = "appended", f"{step.value} is missing in the final read {SECOND}"
                 else:
-                    shown = "nothing" if value is None else value_or_nothing(value)
-                    wrote, left = "wrote", f"the final read {SECOND} found {shown}"
+                    wrote, left = "wrote", f"the final read {SECOND} found {value_or_nothing(value)}"
                 message = f"{FIRST} {wrote} {step.value} to {step.key} and committed, but {left}"
                 yield Finding(LOST_COMMIT, step.key, (t, reader, *by), message)
 

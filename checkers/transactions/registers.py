@@ -192,25 +192,18 @@ def explain_violations(
             proof: list[int] = proofs[level]
             if used := uses([found[t] for t in proof]):
                 committed, seen = used
-                proof = [
-                    proof[t]
-                    for t in cast("list[int]", committed[_fewest(seen, level, range(len(committed)))])
-                ]
+                proof = [proof[int(committed[t])] for t in _fewest(seen, level)]
             known.add(name)
-            findings.append(_finding(name, proof))
+            names = ", ".join(f"T{i}" for i in range(1, len(proof) + 1))
+            findings.append(Finding(name, None, tuple(proof), f"no order of {names} explains what they read"))
     return findings
 
 
-def _finding(name: str, transactions: list[int]) -> Finding:
-    names = ", ".join(f"T{i}" for i in range(1, len(transactions) + 1))
-    return Finding(name, None, tuple(transactions), f"no order of {names} explains what they read")
-
-
-def _fewest(seen: Uses, level: str, proof: Any) -> Any:
-    """Returns the proof without unnecessary transactions. The remaining transactions still have no valid order."""
+def _fewest(seen: Uses, level: str) -> list[int]:
+    """Returns the transactions of a proof without the unnecessary ones. The others still have no valid order."""
     from sunder.checkers.transactions.arbitration import RULES, search  # noqa: PLC0415
 
-    kept = list(proof)
+    kept = list(range(len(seen.invoked)))
     for t in list(kept):
         fewer = [other for other in kept if other != t]
         if search(seen.only(fewer), RULES[level]).possible is False:

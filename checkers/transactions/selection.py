@@ -7,7 +7,7 @@ history violates, and select a few transactions that prove it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -121,7 +121,7 @@ def select(history: History, guarantee: Guarantee) -> Selection:
         committed[chosen[inference.committed]] = True
         # A proof may leave out the writers of later elements, which connect a reader to the writer of an earlier one.
         for edge in inference.graph.find_seen_writes(
-            {t for level in _WEAK for t in _places(chosen, impossible.get(level, []))}
+            {t for level in _WEAK for t in chosen.searchsorted(impossible.get(level, [])).tolist()}
         ):
             inference.graph.add(*edge)
     else:
@@ -131,12 +131,12 @@ def select(history: History, guarantee: Guarantee) -> Selection:
     return Selection(
         found=found,
         inference=inference,
-        in_cycles=_places(chosen, proofs),
+        in_cycles=chosen.searchsorted(proofs).tolist(),
         transactions=count,
         committed=int(committed.sum()),
         tested=bool(np.isin(steps.key[read], steps.key[written]).any()),
         final=bool((history.columns.flags[table.rows] & FINAL).any()),
-        impossible={level: _places(chosen, proof) for level, proof in impossible.items()},
+        impossible={level: chosen.searchsorted(proof).tolist() for level, proof in impossible.items()},
         unknown=unknown,
     )
 
@@ -179,10 +179,3 @@ def _with_appends(uses: Uses, rows: Int64, judged: tuple[Int64, list[Transaction
     replaced = chosen[np.array(pairs, np.int64).reshape(-1, 2)]
     replaced = replaced[np.isin(replaced, rows).all(axis=1)]
     return uses._replace(replaced=np.concatenate([uses.replaced, np.searchsorted(rows, replaced)]))
-
-
-def _places(chosen: Any, transactions: Any) -> list[int]:
-    """Returns the positions of `transactions` in `chosen`, which is sorted."""
-    import numpy as np  # noqa: PLC0415  loading it takes time
-
-    return [int(place) for place in cast("list[int]", np.searchsorted(chosen, transactions))]

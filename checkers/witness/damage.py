@@ -80,8 +80,7 @@ def with_first_anomaly(history: History, verdict: Verdict, judge: Judge, checker
         else:
             low = middle + 1
     others = [each for each in verdict.anomalies if each.proof != first.proof]
-    is_new = len(others) == len(verdict.anomalies)
-    anomalies = [first, *others][: len(verdict.anomalies)] if is_new else [first, *others]
+    anomalies = [first, *others][: len(verdict.anomalies)]
     if {each.kind for each in verdict.anomalies} - {each.kind for each in anomalies}:
         anomalies = [first, *others]
     more = max(0, verdict.more + len(verdict.anomalies) - len(anomalies))

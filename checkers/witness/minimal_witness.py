@@ -64,14 +64,17 @@ class Examination:
             return _unproven(anomaly, f"only the first {LARGE_MAX} anomalies of a large history are examined")
         try:
             examined = (
-                self._least(anomaly, self.cut(anomaly))
+                self._least(anomaly)
                 if self._spent <= LINES_MAX
                 else _unproven(
                     anomaly,
                     "the search for unnecessary operations reached its limit at an earlier anomaly",
                 )
             )
-            return msgspec.structs.replace(examined, edges=edges(self._source, self._checker, examined))
+            if examined.edges:  # the dependencies that the checker found in a cycle of transactions
+                return examined
+            ops, missed = self._source.history.at(examined.witness), self._checker.key_holds == "values"
+            return msgspec.structs.replace(examined, edges=tuple(relations(self._source, ops, missed=missed)))
         except TooLargeToCut as problem:
             return _unproven(anomaly, str(problem))
         except (MemoryError, OverBudget, TooLarge):
@@ -82,11 +85,8 @@ class Examination:
                 anomaly, f"the search for unnecessary operations crashed: {type(problem).__name__}: {problem}"
             )
 
-    def cut(self, anomaly: Anomaly) -> Cut:
-        """Prepares small histories that contain only operations of this anomaly's witness."""
-        return Cut(self._source, self._checker, anomaly)
-
-    def _least(self, anomaly: Anomaly, cut: Cut) -> Anomaly:
+    def _least(self, anomaly: Anomaly) -> Anomaly:
+        cut = Cut(self._source, self._checker, anomaly)
         kept = [i for i in anomaly.witness if i not in anomaly.context]
         if not reports_anomaly(self._judge(cut, kept), anomaly):
             return _unproven(
@@ -117,16 +117,6 @@ class Examination:
         history = cut.only(kept)
         self._spent += len(history)
         return type(self._checker)().check(history)
-
-
-def edges(source: Source, checker: Checker, anomaly: Anomaly) -> tuple[Edge, ...]:
-    """Returns the relations between the operations of a witness.
-
-    For a cycle of transactions, these are the dependencies that the checker found.
-    """
-    if anomaly.edges:
-        return anomaly.edges
-    return tuple(relations(source, source.history.at(anomaly.witness), missed=checker.key_holds == "values"))
 
 
 def reports_anomaly(verdict: Verdict, anomaly: Anomaly) -> bool:

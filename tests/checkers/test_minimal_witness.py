@@ -118,16 +118,16 @@ def holds(history: History, name: str) -> None:
         assert not found.unproven, (found, anomaly)
         assert 1 <= len(found.witness) <= OPERATIONS_MAX
         assert len(found.without) == len(found.why) == len(found.witness)
-        _stands_by_itself(examination, checker, found)
+        _stands_by_itself(source, checker, found)
 
 
-def _stands_by_itself(examination: Examination, checker: Checker, found: Anomaly) -> None:
+def _stands_by_itself(source: Source, checker: Checker, found: Anomaly) -> None:
     """Checks that the operations in the witness show the anomaly without the rest of the history, and that none of them
     can be left out.
 
     Uses the checker and its simple definition.
     """
-    cut = examination.cut(found)
+    cut = Cut(source, checker, found)
     needed = [i for i in found.witness if i not in found.context]
     alone = cut.only(needed)
     assert reports_anomaly(running.run_checker(checker.name, alone), found)
