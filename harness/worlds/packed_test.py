@@ -1,21 +1,24 @@
 """Serializes a test for a controller that runs in another process: in lockstep, or inside a container engine.
 
 The test is sent as its settings. The controller loads the user's plugins again, and rebuilds the test from them.
+It writes its `Answer` to a file.
 """
 
 from collections.abc import Iterable
 from dataclasses import fields, replace
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import label
 from sunder.harness.config.objects import make_settings, make_test, strip_config
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import World
+from sunder.harness.core.spec.world import Diagnosis, World
+from sunder.harness.judging.result import Recorded
 from sunder.nemeses.schedule import encode_schedule, load_schedule
 
 UNSAVED = "lean", "is_impatient", "tried_bytes_max", "trial_problem", "trial_saw_damage", "is_control_start"
@@ -43,6 +46,24 @@ class PackedTest(msgspec.Struct, frozen=True):
             raise UsageError(f"{mistake}. {remedy}") from None
         schedule = load_schedule(self.schedule) if self.schedule else None
         return label(replace(make_test(self.settings, schedule), **self.unsaved))
+
+
+class Answer(msgspec.Struct, frozen=True, kw_only=True):
+    """Has the field that the controller's job asks for, or the message of a UsageError or a MachineProblem."""
+
+    recorded: Recorded | None = None
+    workloads: list[str] = []
+    diagnosis: Diagnosis | None = None
+    mistake: str = ""
+    problem: str = ""
+
+
+def read_answer(file: Path) -> Answer:
+    """Raises UsageError or NodeProblem if the controller has reported one."""
+    answer = msgspec.msgpack.decode(file.read_bytes(), type=Answer)
+    if answer.mistake or answer.problem:
+        raise UsageError(answer.mistake) if answer.mistake else NodeProblem(answer.problem)
+    return answer
 
 
 def pack(test: Test) -> PackedTest:

@@ -1,10 +1,9 @@
-"""What sunder asks the controller, and what that answers. Both are files in the folder that the controller sees as FOLDER."""
+"""What sunder asks the controller. The job and its answer are files in the folder that the controller sees as FOLDER."""
 
 import msgspec
 
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging.live import Question
-from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.packed_test import PackedTest
@@ -33,15 +32,6 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     has_judge: bool = False
     only_tries: bool = False
     """Whether to take the steps of `sunder try` instead of a run."""
-
-
-class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """Has the field that the job asks for, or the message of a UsageError or a MachineProblem."""
-
-    recorded: Recorded | None = None
-    workloads: list[str] = []
-    mistake: str = ""
-    problem: str = ""
 
 
 Event = Progress | tuple[bool, str] | Question

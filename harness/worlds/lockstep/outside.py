@@ -29,10 +29,10 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services, stalls
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
-from sunder.harness.worlds.lockstep.messages import Answer, Event, Job
+from sunder.harness.worlds.lockstep.messages import Event, Job
 from sunder.harness.worlds.nodes.program import SITE
 from sunder.harness.worlds.nodes.programs import Programs
-from sunder.harness.worlds.packed_test import pack
+from sunder.harness.worlds.packed_test import Answer, pack, read_answer
 from sunder.history import capture
 from sunder.lockstep import (
     BEGIN_NS,
@@ -188,10 +188,7 @@ def _ask(
         raise MachineProblem(
             f"The controller in lockstep has exited with status {end.status}: see its output above."
         )
-    answer = msgspec.msgpack.decode((shared / messages.ANSWER).read_bytes(), type=Answer)
-    if answer.mistake or answer.problem:
-        raise UsageError(answer.mistake) if answer.mistake else NodeProblem(answer.problem)
-    return answer, end, job
+    return read_answer(shared / messages.ANSWER), end, job
 
 
 def _plan_nodes(

@@ -20,10 +20,10 @@ from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.controller import messages
-from sunder.harness.worlds.containers.controller.messages import Answer, Diagnose, Event, Record, Try
+from sunder.harness.worlds.containers.controller.messages import Diagnose, Event, Record, Try
 from sunder.harness.worlds.containers.provider import examine_containers
 from sunder.harness.worlds.containers.world import Docker
-from sunder.harness.worlds.packed_test import move_inside
+from sunder.harness.worlds.packed_test import Answer, move_inside
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -3,8 +3,6 @@
 import msgspec
 
 from sunder.harness.core.spec.progress import Progress
-from sunder.harness.core.spec.world import Diagnosis
-from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.packed_test import PackedTest
 
@@ -45,18 +43,6 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     owner: str
     """The `unique_id` of the process that asks."""
     environment: dict[str, str]
-
-
-class Answer(msgspec.Struct, frozen=True, kw_only=True):
-    """Has the field that the job asks for, or a message."""
-
-    recorded: Recorded | None = None
-    workloads: list[str] = []
-    diagnosis: Diagnosis | None = None
-    mistake: str = ""
-    """The message of a UsageError."""
-    problem: str = ""
-    """The message of a MachineProblem."""
 
 
 Event = Progress | tuple[bool, str]

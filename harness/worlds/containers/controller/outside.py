@@ -17,7 +17,6 @@ import docker.types
 import msgspec
 
 from sunder.harness.common import own_code, processes, scratch, screen
-from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
@@ -26,7 +25,7 @@ from sunder.harness.core.spec.world import Diagnosis, Tell
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.containers.controller import messages
-from sunder.harness.worlds.containers.controller.messages import Answer, Event
+from sunder.harness.worlds.containers.controller.messages import Event
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     LOCAL,
@@ -42,7 +41,7 @@ from sunder.harness.worlds.containers.engine import (
 from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.harness.worlds.nodes.dependencies import RECORDING, requirements
 from sunder.harness.worlds.nodes.program import SITE
-from sunder.harness.worlds.packed_test import pack
+from sunder.harness.worlds.packed_test import Answer, pack, read_answer
 
 PROGRAM = "sunder.harness.worlds.containers.controller.inside"
 
@@ -149,10 +148,7 @@ def _ask(job: messages.Job, tell: Callable[[Event], object], system: str, shared
             raise DockerProblem(
                 "The controller inside the engine has exited without an answer: see its output above."
             )
-        answer = msgspec.msgpack.decode((exchange / messages.ANSWER).read_bytes(), type=Answer)
-    if answer.mistake or answer.problem:
-        raise UsageError(answer.mistake) if answer.mistake else NodeProblem(answer.problem)
-    return answer
+        return read_answer(exchange / messages.ANSWER)
 
 
 def _copy_code(folder: Path) -> None:
