@@ -8,9 +8,9 @@ import logging
 import sys
 import threading
 import traceback
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Generator, Sequence
 from concurrent.futures import CancelledError
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
@@ -115,11 +115,8 @@ class DriverConnection:
 
     async def leader(self) -> bool | str | None:
         """Returns the answer of the client's method `leader`. Raises UsageError if its code is wrong."""
-        try:
+        with self._checking_code("leader"):
             return check_answer("leader", (), await self._ask("leader"))
-        except Indefinite as problem:
-            self._check_code("leader", problem)
-            raise
 
     async def digest(self) -> Digest | dict[str, str]:
         """Returns the answer of the client's method `digest`, which may be a digest for each part of the node's data.
@@ -139,20 +136,13 @@ class DriverConnection:
 
     async def read_replica(self, key: str) -> Siblings:
         """Returns what the node itself stores for a key. Raises UsageError if the client's code is wrong."""
-        found = await self._inspect("read_replica", key)
-        return found if isinstance(found, Siblings) else Siblings(() if found is None else (found,))
+        with self._checking_code("read_replica"):
+            return await self._read(key, "read_replica")
 
     async def list_replicas(self, key: str) -> list[str]:
         """Returns the answer of the client's method `replicas`. Raises UsageError if its code is wrong."""
-        return [*map(str, await self._inspect("replicas", key))]
-
-    async def _inspect(self, method: str, key: str) -> Any:
-        try:
-            return await self._call(method, key)
-        except Indefinite as problem:
-            if method not in self._understood:  # later, the cause may be an odd answer of the database
-                self._check_code(method, problem)
-            raise
+        with self._checking_code("replicas"):
+            return [*map(str, await self._call("replicas", key))]
 
     async def hold(self, name: str, about: Property) -> Any:
         """Returns what the client's method says about a property.
@@ -174,14 +164,8 @@ class DriverConnection:
 
     async def call(self, method: str, arguments: dict[str, Any]) -> Any:
         """Returns what an operation of the workload `api` returns. Raises UsageError if the client's code is wrong."""
-        try:
+        with self._checking_code(method):
             answer = await self._ask(method, **arguments)
-        except Indefinite as problem:
-            if (
-                method not in self._understood
-            ):  # otherwise, an unexpected answer of the database may be the cause
-                self._check_code(method, problem)
-            raise
         self._understood.add(method)
         return answer
 
@@ -242,12 +226,8 @@ class DriverConnection:
         async def advance(after: int) -> list[Any]:
             sent = with_suffix("stream", (key, after), self._suffix)
             method = "advance_async_stream" if is_async else "advance_stream"
-            try:
+            with self._checking_code("stream"):
                 delivery.opened, changes = await self._ask(method, *sent, delivery.stream)
-            except Indefinite as problem:
-                if "stream" not in self._understood:  # later, the cause may be an odd answer of the database
-                    self._check_code("stream", problem)
-                raise
             return self._read_answer("stream", sent, changes)
 
         return await _pass_compactions(advance, position, delivery)
@@ -382,6 +362,16 @@ class DriverConnection:
             return False
         return True
 
+    @contextmanager
+    def _checking_code(self, method: str) -> Generator[None]:
+        """Applies `_check_code` until the method has once answered. Later, an odd answer of the database may be the cause."""
+        try:
+            yield
+        except Indefinite as problem:
+            if method not in self._understood:
+                self._check_code(method, problem)
+            raise
+
     def _check_code(self, method: str, problem: Exception) -> None:
         """Raises UsageError if an exception shows a mistake in the client's own code."""
         cause = problem.__cause__ or problem
@@ -390,8 +380,8 @@ class DriverConnection:
         if line := _wrong_line(cause, self._kind):
             raise UsageError(f"`{method}` cannot work: {describe(cause)} ({line})") from None
 
-    async def _read(self, key: str, **quorum: int | None) -> Siblings:
-        found = await self._call("read", key, **quorum)
+    async def _read(self, key: str, method: str = "read", /, **quorum: int | None) -> Siblings:
+        found = await self._call(method, key, **quorum)
         return found if isinstance(found, Siblings) else Siblings(() if found is None else (found,))
 
     async def get(self, key: str, **quorum: int | None) -> Siblings:
