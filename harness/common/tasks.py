@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Coroutine, Generator, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from typing import Any, Protocol, TypeVar
 
 WARN_S = 30.0
@@ -35,6 +35,16 @@ async def concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         raise
+
+
+async def wait_at_most(sleep: Awaitable[None], *futures: asyncio.Future[Any]) -> None:
+    """Waits until all futures are done, or until `sleep` ends. Does not cancel them."""
+    alarm = asyncio.ensure_future(sleep)
+    try:
+        for each in futures:
+            await asyncio.wait([each, alarm], return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        alarm.cancel()
 
 
 @contextlib.contextmanager

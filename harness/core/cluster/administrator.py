@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from sunder.harness.common.options import Option, form_of, option
+from sunder.harness.common.tasks import wait_at_most
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Node, describe, on_client
@@ -94,14 +95,14 @@ class Administrator:
             self._repeat_until_ns[name] = began_ns + REPEATS_NS_MAX
         task = self._running[name] = self._world.spawn(self._run(name, node), name=name)
         if values.get("awaited"):
-            await self._wait([task], AWAITED_NS_MAX)
+            await wait_at_most(self._world.sleep(AWAITED_NS_MAX), task)
         return Evidence(True, f"{name} was requested; the history says how it ended", began_ns, began_ns)
 
     async def finish(self) -> None:
         """Waits a while for the operations that still run. The others are recorded as unanswered."""
         self.end_repeats()
         if running := [*self._running.values()]:
-            await self._wait(running, CLOSING_NS_MAX)
+            await wait_at_most(self._world.sleep(CLOSING_NS_MAX), *running)
             for call in self._calls:
                 call.cancel()
             await asyncio.wait(running)
@@ -121,7 +122,7 @@ class Administrator:
         call = self._world.spawn(self._call(self._operations[name], node), name=name)
         self._calls.add(call)
         try:
-            await self._wait([call], CALL_NS_MAX)
+            await wait_at_most(self._world.sleep(CALL_NS_MAX), call)
             if call.done() and not call.cancelled():
                 answer, error = call.result()
         finally:
@@ -150,11 +151,3 @@ class Administrator:
             return await cluster.call(function, node), ""
         except Exception as problem:
             return None, describe(problem)
-
-    async def _wait(self, tasks: list[asyncio.Task[Any]], limit_ns: int) -> None:
-        alarm = asyncio.ensure_future(self._world.sleep(limit_ns))
-        try:
-            for task in tasks:
-                await asyncio.wait([task, alarm], return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            alarm.cancel()

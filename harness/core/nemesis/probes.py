@@ -5,6 +5,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from typing import Any, Literal
 
+from sunder.harness.common.tasks import wait_at_most
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.history.op import MAINTENANCE, PROBE, Op
 from sunder.history.recorder import Recorder
@@ -83,11 +84,8 @@ class Probes:
             pass
         if gap_ns < 2 * PROBE_NS:
             return
-        alarm = asyncio.ensure_future(
-            self._world.sleep(max(0, step.time + gap_ns - PROBE_NS - self._world.now_ns()))
-        )
-        await asyncio.wait([alarm, end], return_when=asyncio.FIRST_COMPLETED)
-        alarm.cancel()
+        due_ns = step.time + gap_ns - PROBE_NS
+        await wait_at_most(self._world.sleep(max(0, due_ns - self._world.now_ns())), end)
         while not await self._probe("now"):
             pass
 

@@ -4,12 +4,12 @@ Such a node must still answer. The next kill would hide that it hangs, so sunder
 If the database declares that it needs a restart after this harm, the node is then restarted.
 """
 
-import asyncio
 from contextlib import closing
 
 import msgspec
 
 from sunder.checkers.health.recovery import SECONDS_MIN
+from sunder.harness.common.tasks import wait_at_most
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import RETRY_NS
 from sunder.harness.core.spec.parts import Tolerance
@@ -60,18 +60,14 @@ class Survivors:
                 await world.sleep(RETRY_NS)
 
         # A client's own timeout may be longer than the time that is left for this step.
-        asking, alarm = (
-            world.spawn(await_answer(), name="survivor"),
-            asyncio.ensure_future(world.sleep(patience_ns)),
-        )
+        asking = world.spawn(await_answer(), name="survivor")
         try:
-            await asyncio.wait([asking, alarm], return_when=asyncio.FIRST_COMPLETED)
+            await wait_at_most(world.sleep(patience_ns), asking)
             if asking.done():
                 return asking.result()
             self._recorder.observe(SILENCE, msgspec.to_builtins(Silence(node, patience_ns / SECOND, error)))
         finally:
             asking.cancel()
-            alarm.cancel()
 
     async def _must_answer(self, node: str) -> bool:
         """Whether silence of this node would be a failure.

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.tasks import wait_at_most
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.parts import Membership
 from sunder.harness.core.spec.running_world import Unsupported
@@ -114,9 +115,7 @@ class Unfinished:
     async def _await_changing(self, until_ns: int) -> Evidence | None:
         if self._changing is None:
             return None
-        alarm = asyncio.ensure_future(self._world.sleep(max(0, until_ns - self._world.now_ns())))
-        await asyncio.wait([self._changing, alarm], return_when=asyncio.FIRST_COMPLETED)
-        alarm.cancel()
+        await wait_at_most(self._world.sleep(max(0, until_ns - self._world.now_ns())), self._changing)
         if not self._changing.done():
             return None
         changing, self._changing = self._changing, None
