@@ -101,7 +101,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     def spell(self, value: str | bool) -> list[str]:
         """Returns the words of a command line that choose this value."""
         if not self.has_flag:
-            return [SET, f"{self.key}={_word(value)}"]
+            return [SET, f"{self.key}={format_value(value)}"]
         if isinstance(value, bool):
             return [f"--{self.name}" if value else f"--no-{self.name}"]
         return [f"--{self.name}", value]
@@ -126,10 +126,10 @@ def _flat(written: Any) -> str:
         return ",".join(cast("list[str]", written))
     if isinstance(written, dict):
         return ",".join(f"{name}={_flat(v)}" for name, v in cast("dict[str, Any]", written).items())
-    return _word(written)
+    return format_value(written)
 
 
-def _word(value: Any) -> str:
+def format_value(value: Any) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
@@ -389,12 +389,12 @@ def _later_seeds(value: Any) -> tuple[tuple[float, int], ...]:
 
 
 def _choice(values: tuple[Any, ...]) -> Form:
-    known = {_word(value): value for value in values}
+    known = {format_value(value): value for value in values}
 
     def read(value: Any) -> Any:
         # YAML reads `on` and `off` without quotes as True and False, so undo this.
         switch = "on" if value is True else "off" if value is False else None
-        word = switch if switch is not None and switch in known else _word(value)
+        word = switch if switch is not None and switch in known else format_value(value)
         if word in known:
             return known[word]
         raise ValueError(f"choose one of {', '.join(filter(None, known))}")

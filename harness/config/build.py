@@ -1,6 +1,5 @@
 """Builds the test that the core runs. Text becomes a test here, once."""
 
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,7 +9,6 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.parts import Choices
-from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging.result import Result
 from sunder.nemeses.schedule import Schedule
@@ -36,12 +34,9 @@ def run_settings(
     schedule: Schedule | None = None,
     *,
     folder: Path | None = None,
-    progress: Callable[[Progress], None] | None = None,
     lean: bool = False,
     reached: frozenset[str] | None = None,
 ) -> Result:
     """Builds a test and runs it."""
     test = build_test(settings, schedule, lean=lean)
-    return execution.run(
-        test if reached is None else replace(test, reached=reached), folder=folder, progress=progress
-    )
+    return execution.run(test if reached is None else replace(test, reached=reached), folder=folder)

@@ -327,16 +327,11 @@ async def _signal(
 
 async def _take_turns(node: Controlled, share: float) -> None:
     """Pauses and resumes a process repeatedly. A `share` of 0.1 lets it run for 10 % of the time. Never returns."""
-
-    async def send(signal: Signal) -> None:
-        # Ignore a broken connection, because the next signal opens a new shell.
-        with contextlib.suppress(MachineProblem):
-            await node.signal(signal)
-
     turns: tuple[tuple[Signal, float], ...] = (("STOP", 1 - share), ("CONT", share))
     while True:
         for signal, part in turns:
-            await send(signal)
+            with contextlib.suppress(MachineProblem):  # the next signal opens a new shell
+                await node.signal(signal)
             await asyncio.sleep(TURN_S * part)
 
 

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping, Sequence
 from string import Template
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.options import format_value
 from sunder.harness.config.project.file import Command, Content, Value
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.database import Database
@@ -57,7 +58,3 @@ def find_variables(command: Command, known: Collection[str]) -> set[str]:
                 f"the shell does not know ${name}, so it cannot change it: write ${{{name}}} alone"
             )
     return set(found)
-
-
-def format_value(value: Value) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)

@@ -28,7 +28,8 @@ class Plan:
         self._run_ns = now_ns
         self._is_replay = replayed is not None
         self._is_ordered = replayed is not None and any(each.after for each in replayed.events)
-        self._lag_ns = 0
+        self.lag_ns = 0
+        """How far the run is behind its plan. Add it to a time of the plan to get the time of the run."""
         self._settled_ns = 0
         """The planned end of the latest round that has begun to settle."""
         self.is_settling = False
@@ -90,20 +91,15 @@ class Plan:
         """The present time of the plan. It never goes back before the end of the last round."""
         if self.is_settling:
             return self._settled_ns
-        return max(self._settled_ns, self._run_ns() - self._lag_ns)
-
-    @property
-    def lag_ns(self) -> int:
-        """How far the run is behind its plan. Add it to a time of the plan to get the time of the run."""
-        return self._lag_ns
+        return max(self._settled_ns, self._run_ns() - self.lag_ns)
 
     def align(self, planned_ns: int, run_ns: int) -> None:
         """Shifts the plan, so that its time `planned_ns` comes at the run's time `run_ns`."""
-        self._lag_ns = run_ns - planned_ns
+        self.lag_ns = run_ns - planned_ns
 
     def postpone(self, planned_ns: int, run_ns: int) -> None:
         """Does the same as `align`, but only if this makes the plan later."""
-        self._lag_ns = max(self._lag_ns, run_ns - planned_ns)
+        self.lag_ns = max(self.lag_ns, run_ns - planned_ns)
 
     def stretch_round(self, factor: float) -> None:
         """Makes the next round `factor` times as long, by moving its steps earlier.

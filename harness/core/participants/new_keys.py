@@ -19,12 +19,9 @@ class NewKeyProof(Participant):
     async def set_up(self) -> None:
         controls = Controls()
         with controls.timing("new keys", lambda: self.session.world.now_ns() / SECOND):
-            await self._try_keys()
+            for part in self.session.parts():
+                if can_retire(part.workload) and (problem := await explain_unusable_keys(part)):
+                    self.session.keys.fix()
+                    self.session.recorder.observe(SAME_KEYS, problem)
+                    break
         controls.record(self.session.recorder)
-
-    async def _try_keys(self) -> None:
-        for part in self.session.parts():
-            if can_retire(part.workload) and (problem := await explain_unusable_keys(part)):
-                self.session.keys.fix()
-                self.session.recorder.observe(SAME_KEYS, problem)
-                return

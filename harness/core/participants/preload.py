@@ -35,75 +35,64 @@ class Preload(Participant):
         return bool(session.test.preload_mb)
 
     async def set_up(self) -> None:
-        await preload(self.session)
+        """Writes values until the database has the size that the user wants. The history does not contain them.
+
+        Raises NodeProblem if a value cannot be written.
+        """
+        session, test, world = self.session, self.session.test, self.session.world
+
+        def show_progress(done: Op) -> bool:
+            if session.progress is not None:
+                phase = f"preload {done.value * VALUE_BYTES // MB} of {test.preload_mb} MB"
+                session.progress(Progress(phase=phase, seconds=world.now_ns() / 1e9, total_seconds=0))
+            return True
+
+        asks = [_ask("put", n) for n in range(_count(session))]
+        seconds = Timing.of(session.database).last_read_seconds
+        with ExitStack() as stack:
+            nodes = (world.nodes[i % len(world.nodes)] for i in range(test.concurrency))
+            clients = [stack.enter_context(closing(_open(session, "preload", node))) for node in nodes]
+            results = await perform_all(world, clients, asks, patience_seconds=seconds, accepts=show_progress)
+        for done in results:
+            if done and not is_ok(done):
+                raise NodeProblem(
+                    f"the database cannot store {test.preload_mb} MB: {done.key} failed with {done.error}"
+                )
+        await world.start()  # the nodes are already running, so this only sets the clock to zero
 
     async def finish(self) -> None:
-        await read_preloaded(self.session)
+        """Reads the values back through each node that must have them, and records which are lost or changed."""
+        session, world, count = self.session, self.session.world, _count(self.session)
+        sample = sorted(random.Random(session.test.seed).sample(range(count), min(count, SAMPLE_MAX)))
+        absent = await world.absent()
+        present = [node for node in world.nodes if node not in absent]
+        # A client named as a reader stays on its node. Any other client follows the leader, if the database's clients do so.
+        has_all = session.cluster.clients_use_every_node or Replication.of(session.database).replicas_agree
+        readers = {node: f"{READER}-{node}" for node in present if has_all}
+        readers = readers or dict.fromkeys(present[:1], "preload")
 
-
-async def preload(session: Session) -> None:
-    """Writes values until the database has the size that the user wants. The history does not contain them.
-
-    Raises NodeProblem if a value cannot be written.
-    """
-    test, world = session.test, session.world
-
-    def show_progress(done: Op) -> bool:
-        if session.progress is not None:
-            phase = f"preload {done.value * VALUE_BYTES // MB} of {test.preload_mb} MB"
-            session.progress(Progress(phase=phase, seconds=world.now_ns() / 1e9, total_seconds=0))
-        return True
-
-    asks, seconds = (
-        [_ask("put", n) for n in range(_count(session))],
-        Timing.of(session.database).last_read_seconds,
-    )
-    with ExitStack() as stack:
-        nodes = (world.nodes[i % len(world.nodes)] for i in range(test.concurrency))
-        clients = [stack.enter_context(closing(_open(session, "preload", node))) for node in nodes]
-        results = await perform_all(world, clients, asks, patience_seconds=seconds, accepts=show_progress)
-    for done in results:
-        if done and not is_ok(done):
-            raise NodeProblem(
-                f"the database cannot store {test.preload_mb} MB: {done.key} failed with {done.error}"
+        async def read(node: str) -> None:
+            # Reads with wrong answers are retried as long as other reads still make progress, because a node may be
+            # catching up.
+            with closing(_open(session, readers[node], node)) as client:
+                results = await perform_all(
+                    world,
+                    [client],
+                    [_ask("get", number) for number in sample],
+                    patience_seconds=Timing.of(session.database).last_read_seconds,
+                    accepts=lambda done: done.value == "intact",
+                )
+            tried = [done for done in results if done]
+            intact, lost, changed = (
+                tuple(done.key for done in tried if done.value == state)
+                for state in ("intact", "lost", "changed")
             )
-    await world.start()  # the nodes are already running, so this only sets the clock to zero
+            error = next((done.error or "" for done in tried if not is_ok(done)), "")
+            asked = next((done.node for done in reversed(tried) if done.node), node)
+            found = ReadBack(len(sample), len(intact), lost, changed, error)
+            session.recorder.observe("preload", msgspec.to_builtins(found), node=asked)
 
-
-async def read_preloaded(session: Session) -> None:
-    """Reads the values back through each node that must have them, and records which are lost or changed."""
-    world, count = session.world, _count(session)
-    sample = sorted(random.Random(session.test.seed).sample(range(count), min(count, SAMPLE_MAX)))
-    absent = await world.absent()
-    present = [node for node in world.nodes if node not in absent]
-    # A client named as a reader stays on its node. Any other client follows the leader, if the database's clients do
-    # so.
-    has_all = session.cluster.clients_use_every_node or Replication.of(session.database).replicas_agree
-    readers = {node: f"{READER}-{node}" for node in present if has_all}
-    readers = readers or dict.fromkeys(present[:1], "preload")
-
-    async def read(node: str) -> None:
-        # Reads with wrong answers are retried as long as other reads still make progress, because a node may be
-        # catching up.
-        with closing(_open(session, readers[node], node)) as client:
-            results = await perform_all(
-                world,
-                [client],
-                [_ask("get", number) for number in sample],
-                patience_seconds=Timing.of(session.database).last_read_seconds,
-                accepts=lambda done: done.value == "intact",
-            )
-        tried = [done for done in results if done]
-        intact, lost, changed = (
-            tuple(done.key for done in tried if done.value == state)
-            for state in ("intact", "lost", "changed")
-        )
-        error = next((done.error or "" for done in tried if not is_ok(done)), "")
-        asked = next((done.node for done in reversed(tried) if done.node), node)
-        found = ReadBack(len(sample), len(intact), lost, changed, error)
-        session.recorder.observe("preload", msgspec.to_builtins(found), node=asked)
-
-    await asyncio.gather(*map(read, readers))
+        await asyncio.gather(*map(read, readers))
 
 
 class _Values:

@@ -162,7 +162,7 @@ class ComposeContainers(ForeignContainers):
     def _rewrite(self, name: str, service: Service) -> Service:
         own = {key: value for key, value in service.items() if key != "ports"}
         own["container_name"] = f"sunder-{self.run_id}-{name}"
-        own["labels"] = {**own.get("labels", {}), **self._labels(), "sunder.node": name}
+        own["labels"] = {**own.get("labels", {}), **self.label(), "sunder.node": name}
         own["logging"] = {"driver": "json-file"}
         own["volumes"] = [new for each in own.get("volumes", ()) if (new := self._rewrite_volume(name, each))]
         if self._keeps_data(name) and not any(covers(each["target"], self._data) for each in own["volumes"]):
@@ -213,12 +213,9 @@ class ComposeContainers(ForeignContainers):
         return {"type": "volume", "source": name, "target": self._data}
 
     def _add_volume(self, name: str, options: Mapping[str, str]) -> str:
-        self._volumes[name] = {"name": f"sunder-{self.run_id}-{name}", "labels": self._labels()}
+        self._volumes[name] = {"name": f"sunder-{self.run_id}-{name}", "labels": self.label()}
         self._volumes[name] |= {"driver_opts": options} if options else {}
         return name
-
-    def _labels(self) -> dict[str, str]:
-        return self.label()
 
     def _keeps_data(self, service: str) -> bool:
         return self._roles[service] == NODE and bool(self._data)

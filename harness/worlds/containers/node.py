@@ -24,7 +24,6 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.containers.compose import Service, unescape
 from sunder.harness.worlds.containers.engine import (
-    ANSWER_S,
     ContainerShell,
     Engine,
     ask_engine,
@@ -136,7 +135,7 @@ class ContainerNode(ShellNode):
             printed = api.exec_start(made)
             return Reply(api.exec_inspect(made)["ExitCode"], printed.decode(errors="replace"))
 
-        return await self._ask(run, limit_s)
+        return await ask_engine(run, limit_s)
 
     async def is_healthy(self) -> bool:
         """Runs the check itself, because the engine's last result may be older than a fault."""
@@ -166,7 +165,7 @@ class ContainerNode(ShellNode):
                 api.stop(self.container, timeout=0)
 
         await super().cancel_start()
-        await self._ask(cancel)
+        await ask_engine(cancel)
 
     async def software(self, packages: Sequence[str]) -> dict[str, str]:
         """Returns a dict that maps the name of the container's image to its digest.
@@ -186,12 +185,12 @@ class ContainerNode(ShellNode):
             digests = [each.partition("@")[2] for each in image.get("RepoDigests") or ()]
             return {tags[0]: next(iter(digests), seen["Image"])}
 
-        return await self._ask(poll)
+        return await ask_engine(poll)
 
     async def start_program(self) -> bool:
         try:
             # Does nothing if the container is already running.
-            await self._ask(lambda api: api.start(self.container))
+            await ask_engine(lambda api: api.start(self.container))
         except docker.errors.APIError as trouble:
             raise NotReady(f"{self.name} could not be started: {trouble.explanation}") from None
         # The new process may have exited already. Then only the state before the start shows that there was one.
@@ -205,7 +204,7 @@ class ContainerNode(ShellNode):
         else:  # a busy engine has forgotten the event by now, but not the status
             last = await self.exit()
             self._unrecorded.append(last)
-        await self._ask(self._note_exits)
+        await ask_engine(self._note_exits)
 
     async def await_last_restart(self, began_ns: int) -> None:
         """Waits until the container stays up. A program may exit until its peers are ready, and the engine restarts it.
@@ -215,14 +214,14 @@ class ContainerNode(ShellNode):
         self._exited_ns, self._began = began_ns, began_ns // 10**9
         steady_s, pid, since = STEADY_S if self.program.port else STEADY_S / 10, 0, time.monotonic()
         while True:
-            seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
+            seen = (await self._inspect())["State"]
             if not seen["Running"]:
                 raise NotReady(f"{self.name} exited with status {seen['ExitCode']}; {await self.log_end()}")
             if not pid or pid != seen["Pid"]:
                 pid, since = seen["Pid"], time.monotonic()
             is_open = self.program.port and not await connection_problem(*self.endpoint)
             if is_open or time.monotonic() > since + steady_s:
-                return await self._ask(self._note_exits)
+                return await ask_engine(self._note_exits)
             await asyncio.sleep(POLL_S_MAX)
 
     async def change(self, program: Program) -> None:
@@ -232,7 +231,7 @@ class ContainerNode(ShellNode):
         self.program = program
 
     async def version(self) -> str:
-        seen = await self._ask(lambda api: api.inspect_container(self.container))
+        seen = await self._inspect()
         return next(
             (each.partition("=")[2] for each in seen["Config"]["Env"] if each.startswith(VERSION)), ""
         )
@@ -242,13 +241,13 @@ class ContainerNode(ShellNode):
             return None
         if not self._has_ended:
             return await self.exit()
-        await self._ask(self._note_exits)
+        await ask_engine(self._note_exits)
         return ""
 
     async def take_hidden_exits(self, *, is_dead: bool) -> HiddenExits:
         """Returns further exits, because the engine may restart a container several times between two calls."""
         if is_dead:
-            await self._ask(self._note_exits)
+            await ask_engine(self._note_exits)
         hidden, self._unrecorded = self._unrecorded, []
         return HiddenExits([("", how) for how in hidden])
 
@@ -264,7 +263,7 @@ class ContainerNode(ShellNode):
                 files.add_lines(path, [text if "\t" in line else line], self.pid, self._running_ns)
         for path in sorted(files.paths):
             with contextlib.suppress(docker.errors.APIError, tarfile.TarError):  # it has no such file
-                content = await self._ask(partial(read_text, container=self.container, path=path))
+                content = await ask_engine(partial(read_text, container=self.container, path=path))
                 files.add_content(
                     path, content, self.pid, self._running_ns, is_followed=self._followed_pid == self.pid
                 )
@@ -297,7 +296,7 @@ class ContainerNode(ShellNode):
 
     async def _has_new_process(self) -> bool:
         """Whether the container was started since the last call. If so, the next command enters its new namespace."""
-        seen = await self._ask(lambda api: api.inspect_container(self.container))
+        seen = await self._inspect()
         pid, self._config = int(seen["State"]["Pid"]), seen["Config"]
         self.has_network = pid != 0
         if pid in (0, self.pid):
@@ -323,7 +322,7 @@ class ContainerNode(ShellNode):
         if name == "TERM":
             await self._run_hooks("pre_stop")
         try:
-            await self._ask(send)
+            await ask_engine(send)
         except docker.errors.APIError as trouble:
             # The engine refuses to signal a stopped container, or to pause a paused one. This is harmless, because
             # `state` shows whether the fault took effect.
@@ -341,29 +340,29 @@ class ContainerNode(ShellNode):
             return "paused" if is_paused else "running"
 
         try:
-            return await self._ask(hold)
+            return await ask_engine(hold)
         except docker.errors.APIError:  # the container has stopped
             return await self.state()
 
     async def state(self) -> State:
-        seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
+        seen = (await self._inspect())["State"]
         # While the engine waits before it restarts a container, the container counts as running, but has no process.
         self.has_network = seen["Pid"] == self.pid != 0  # `detect_restart` finds the network of a new process
         return "paused" if seen["Paused"] else "running" if seen["Pid"] else "dead"
 
     async def stays_dead(self) -> bool:
-        seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
+        seen = (await self._inspect())["State"]
         # While the engine waits before it restarts a container, the container counts as running.
         return not seen["Running"]
 
     async def exit(self) -> str:
         """Returns the oldest exit that is not recorded yet, or the newest one if the container is down."""
         for _ in range(EVENT_ATTEMPTS):
-            await self._ask(self._note_exits)
+            await ask_engine(self._note_exits)
             if self._unrecorded:
                 return self._unrecorded.pop(0 if self.has_network else -1)
             await asyncio.sleep(POLL_S_MAX)  # the engine reports the event a moment after the state
-        seen = (await self._ask(lambda api: api.inspect_container(self.container)))["State"]
+        seen = (await self._inspect())["State"]
         self._exited_ns = time.time_ns()
         return (
             OUT_OF_MEMORY
@@ -385,17 +384,17 @@ class ContainerNode(ShellNode):
                 archive.writelines(api.get_archive(self.container, str(path))[0])
 
         try:
-            await self._ask(fetch, LOG_S)
+            await ask_engine(fetch, LOG_S)
         except docker.errors.APIError as trouble:
             raise NodeProblem(str(trouble.explanation)) from None
         return path.parent
 
     async def log_end(self) -> str:
-        printed = await self._ask(lambda api: api.logs(self.container, tail=200))
+        printed = await ask_engine(lambda api: api.logs(self.container, tail=200))
         return reason_in(printed.decode(errors="replace"))
 
-    async def _ask(self, question: Callable[[Any], Any], limit_s: float = ANSWER_S) -> Any:
-        return await ask_engine(question, limit_s)
+    async def _inspect(self) -> dict[str, Any]:
+        return await ask_engine(lambda api: api.inspect_container(self.container))
 
 
 def read_text(api: Any, container: str, path: str) -> str:

@@ -41,7 +41,6 @@ from sunder.harness.worlds.nodes.mechanism import Mechanism
 from sunder.harness.worlds.nodes.node import NotReady
 from sunder.harness.worlds.nodes.program import LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
-from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.nodes.shell_node import ShellNode
 
 T = TypeVar("T")
@@ -114,7 +113,7 @@ class Containers(Provider):
             raise NotReady(
                 f"The engine could not start a container: {trouble.explanation or trouble}"
             ) from trouble
-        made = OwnNode(node, self._addresses[node], self._shell(node, client, container), program)
+        made = OwnNode(node, self._addresses[node], ContainerShell(node, client, container), program)
         made.children = AccountedChildren(node, made.remote, "/run")
         await made.write_files()
         return made
@@ -152,9 +151,6 @@ class Containers(Provider):
                     container, network, moved[old], aliases=place["Aliases"], links=links
                 )
         return moved
-
-    def _shell(self, node: str, client: Engine, container: str) -> Remote:
-        return ContainerShell(node, client, container)
 
     def release(self) -> None:
         """Removes the containers and the network, but not the logs."""

@@ -107,16 +107,12 @@ class Platter:
         self.latencies = Latencies(draws.seed, SYNC_NS, "fsync", node)
         self.draws = draws
 
-    def enter_spell(self, now_ns: int) -> None:
-        spell = now_ns // SPELL_NS
-        busy = self.draws.one_in(BUSY_ONE_IN, "busy", self.node, spell)
-        self.factor = BUSY_FACTOR if busy else 1
-        self.spell_ends_ns = (spell + 1) * SPELL_NS
-
     def sync_ns(self, now_ns: int) -> int:
         """Returns the duration of a sync that begins now."""
         if now_ns >= self.spell_ends_ns:
-            self.enter_spell(now_ns)
+            spell = now_ns // SPELL_NS
+            self.factor = BUSY_FACTOR if self.draws.one_in(BUSY_ONE_IN, "busy", self.node, spell) else 1
+            self.spell_ends_ns = (spell + 1) * SPELL_NS
         if self.slowed_by > 1:
             self.late += 1
         return self.latencies(now_ns) * self.factor * self.slowed_by

@@ -14,7 +14,7 @@ import sunder
 from sunder.checkers.health.preload import Preload
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.registry import database_of
-from sunder.harness.core.participants.preload import preload, read_preloaded
+from sunder.harness.core.participants import preload
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec.progress import Progress
 from sunder.history.journal import MemoryJournal, read_journal
@@ -60,9 +60,9 @@ def filled(size_mb: int, recorder: Recorder | None = None) -> list[str]:
     session = replace(session, recorder=recorder or session.recorder)
 
     async def run() -> None:
-        await preload(session)
+        await preload.Preload(session).set_up()
         if recorder is not None:
-            await read_preloaded(session)
+            await preload.Preload(session).finish()
 
     world.run(run())
     return said
