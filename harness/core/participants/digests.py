@@ -6,7 +6,6 @@ checkers/health/digests.py judges the answers.
 import math
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AsyncExitStack, aclosing
-from typing import Any, cast
 
 import msgspec
 
@@ -18,6 +17,7 @@ from sunder.harness.core.replicas.digests import ask_for_digests
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.history.generator import SECOND
+from sunder.timeline.steps import as_mapping
 
 DIGEST_PAUSE_NS = 250_000_000
 FIRST_DIGEST_ATTEMPTS = 8
@@ -34,8 +34,7 @@ Answers = Mapping[str, list[Digest]]
 class Digests(Participant):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
-        declared = session.header.guarantees.get("digests")
-        seconds = cast("dict[str, Any]", declared).get("seconds_max") if isinstance(declared, dict) else None
+        seconds = as_mapping(session.header.guarantees.get("digests")).get("seconds_max")
         self._limit_ns = math.ceil(seconds * SECOND) if seconds else session.test.recovery_ns
         """How long the checker lets a member differ. Once a difference is proved, the last comparison is short."""
         self._silent = set[str]()

@@ -1,6 +1,6 @@
 """What the inspectors that use the client's methods have in common."""
 
-from typing import Any, NamedTuple, Self, cast
+from typing import NamedTuple, Self
 
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.ledger import Ledger
@@ -8,6 +8,7 @@ from sunder.harness.core.spec.client import has_leader
 from sunder.harness.core.spec.inspector import Backlog, Inspector
 from sunder.history.op import Header
 from sunder.history.recorder import Recorder
+from sunder.timeline.steps import as_mapping
 from sunder.workloads.requests import StoreWorkload
 from sunder.workloads.several import parts_of
 
@@ -32,8 +33,7 @@ class Promise(NamedTuple):
         judged = {
             name: each for name, each in header.guarantees.items() if each and name not in header.waived
         }
-        options = judged.get("convergence")
-        limit = cast("dict[str, Any]", options).get("seconds_max") if isinstance(options, dict) else None
+        limit = as_mapping(judged.get("convergence")).get("seconds_max")
         has_registers = any(isinstance(part, StoreWorkload) for part in parts_of(cluster.test.workload))
         is_weak = has_registers and not judged.keys() & {"linearizability", "sequential"}
         # Quorums without a leader can be linearizable too. They owe that to reads that repair.

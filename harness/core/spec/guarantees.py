@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -18,6 +18,7 @@ from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Toler
 from sunder.harness.core.spec.properties import properties_of
 from sunder.nemeses.fault import DISRUPTIONS, FAMILIES, FAMILY, FAULTS, Custom, list_similar_families
 from sunder.nemeses.harm import read_harm
+from sunder.timeline.steps import as_mapping
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Declaration, Workload
 
@@ -54,13 +55,11 @@ def collect(database: Database, workload: Workload) -> dict[str, Any]:
     ):
         always["formation"] = True
     if compares_digests(database):
-        convergence = declared.get("convergence")  # a member may lag as long as the database guarantees
-        lag = (
-            cast("dict[str, Any]", convergence).get("seconds_max") if isinstance(convergence, dict) else None
-        )
+        # A member may lag as long as the database guarantees.
+        lag = as_mapping(declared.get("convergence")).get("seconds_max")
         always["digests"] = {"seconds_max": max(test.recovery_time_seconds, lag or 0)}
     if Tolerance.of(database).fails_over and (test.tests_failover or test.possible_families):
-        load = cast("dict[str, Any]", own) if isinstance(own := declared.get("availability"), dict) else {}
+        load = as_mapping(declared.get("availability"))
         failover = {
             "failover_seconds_max": test.recovery_time_seconds if test.tests_failover else 0,
             "failover_if": [*test.half_alive_states],
@@ -98,11 +97,7 @@ def _combine(parts: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
     pairs = [pair for part in parts for pair in part.items()]
     found = dict(pairs) | {checker: parameters for checker, parameters in pairs if parameters}
     for checker, name in LIMITS.items():
-        limits = [
-            cast("dict[str, Any]", own).get(name) if isinstance(own, dict) else None
-            for part in parts
-            if (own := part.get(checker))
-        ]
+        limits = [as_mapping(own).get(name) for part in parts if (own := part.get(checker))]
         if any(limits) and isinstance(found[checker], dict):
             others = {key: value for key, value in found[checker].items() if key != name}
             found[checker] = others | ({} if None in limits else {name: max(filter(None, limits))}) or True

@@ -15,6 +15,7 @@ import msgspec
 from sunder.history.formats.edn import Keyword, text_of
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.op import NEMESIS, Op, Process
+from sunder.timeline.steps import as_mapping
 
 NOTHING = Keyword("nothing")
 """The value of an empty register in exported files. It is not nil, because Knossos considers every read of nil correct."""
@@ -65,8 +66,7 @@ def edn(history: History, key: Any = None) -> Exported:
 
 def _registers(history: History, ops: list[Operation]) -> Exported:
     _only_registers(ops)
-    declared: Any = history.header.guarantees.get("linearizability")
-    parameters = cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
+    parameters = as_mapping(history.header.guarantees.get("linearizability"))
     if parameters.get("nil_reads") == "anything":  # such a read says nothing, and the file cannot say so
         ops = [o for o in ops if o.f != "get" or o.type != "ok" or o.value]
     initial = parameters.get("initial")
@@ -139,8 +139,7 @@ def _elements(history: History, ops: list[Operation]) -> Exported:
             return None
         return o.value if counts or o.value is None else [spelt(v) for v in o.value]
 
-    of: Any = guaranteed.get("counter" if counts else "set_full")
-    reads: Any = cast("dict[str, Any]", of).get("reads") if isinstance(of, dict) else None
+    reads = as_mapping(guaranteed.get("counter" if counts else "set_full")).get("reads")
     if counts:
         model = "pn-counter" if reads == "final" else "counter"
     else:
