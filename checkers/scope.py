@@ -8,6 +8,7 @@ from contextlib import suppress
 import msgspec
 
 from sunder.history.compiled import NoColumns
+from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation
 
 
@@ -75,10 +76,7 @@ def _cover_each_kind(history: History) -> dict[str, Scope]:
     with suppress(NoColumns):
         if history.prefers_columns:
             return _cover_columns(history)
-    kinds: dict[str, list[Operation]] = {}
-    for op in history.client:
-        if op.type == "ok":
-            kinds.setdefault(op.f, []).append(op)
+    kinds = group_by((op for op in history.client if op.type == "ok"), lambda op: op.f)
     return {f: Scope.of(ops) for f, ops in kinds.items()}
 
 

@@ -7,12 +7,14 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
 
 import msgspec
 
 from sunder.history import compiled, migrations
 from sunder.history.errors import ErrorClass, classify_text
+from sunder.history.grouping import group_by
 from sunder.history.op import FIRST_START, MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
 
@@ -242,10 +244,7 @@ class History:
 
     def by_key(self, *f: str) -> dict[Any, list[Operation]]:
         """Returns the clients' operations with one of these names, grouped by key. Without a name, returns all."""
-        found: dict[Any, list[Operation]] = {}
-        for op in self.select(*f) if f else self.client:
-            found.setdefault(op.key, []).append(op)
-        return found
+        return group_by(self.select(*f) if f else self.client, attrgetter("key"))
 
     def select_observations(self, f: str, stage: str | None = None) -> list[Operation]:
         """Returns the observations of the kind `f`. If `stage` is given, returns only observations from this stage."""
@@ -253,9 +252,7 @@ class History:
 
     @cached_property
     def _observed(self) -> dict[str, list[Operation]]:
-        found: dict[str, list[Operation]] = {}
-        for o in self.observations:
-            found.setdefault(o.f, []).append(o)
+        found = group_by(self.observations, lambda o: o.f)
         for o in self.harness_operations:
             if concern := o.complete and migrations.derive_concern(o.complete):
                 found.setdefault(concern.f, []).append(Operation(o.invoke, concern))

@@ -1,9 +1,8 @@
 """Reads the attempts of maintenance operations, such as compactions. Each ends with an observation `maintenance`."""
 
-from collections import defaultdict
-
 import msgspec
 
+from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation
 from sunder.history.op import MAINTENANCE
 from sunder.timeline.observations import read_observations
@@ -32,9 +31,7 @@ def list_attempts(history: History) -> list[tuple[Operation, Attempt]]:
 
 def group_attempts(history: History) -> dict[str, list[Attempt]]:
     """Returns the attempts of each operation."""
-    found = defaultdict[str, list[Attempt]](list)
-    for _, attempt in list_attempts(history):
-        found[attempt.operation].append(attempt)
+    found = group_by((attempt for _, attempt in list_attempts(history)), lambda each: each.operation)
     return dict(sorted(found.items()))
 
 

@@ -36,6 +36,7 @@ from sunder.checkers.registers.version_graph import Expiry, Graph, version_graph
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, ids, is_guaranteed
 from sunder.history import plural
+from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation
 from sunder.history.op import READER
 from sunder.timeline.observations import Stage, find_primaries, stage
@@ -226,9 +227,7 @@ def _compare_answers(
     unproved: Sequence[str],
 ) -> Verdict:
     """Judges the comparison of all nodes' answers after the heal (harness/core/rounds/comparison.py)."""
-    keys: dict[Any, list[Operation]] = {}
-    for snapshot in history.select_observations("answer"):
-        keys.setdefault(snapshot.key, []).append(snapshot)
+    keys = group_by(history.select_observations("answer"), lambda op: op.key)
     found = [each for key, snapshots in keys.items() if (each := _different_answers(history, key, snapshots))]
     counts.keys, counts.keys_diverged = sum(len(snapshots) > 1 for snapshots in keys.values()), len(found)
     no_data = all(snapshot.value in (None, [], {}) for snapshots in keys.values() for snapshot in snapshots)
@@ -420,9 +419,7 @@ def _different_digests(
 
 def _endless_anti_entropy(history: History) -> list[Anomaly]:
     """Returns an anomaly if anti-entropy kept sending keys after all writes had ended."""
-    snapshots: dict[str | None, list[Operation]] = {}
-    for o in history.select_observations("exchanged", "rest"):
-        snapshots.setdefault(o.node, []).append(o)
+    snapshots = group_by(history.select_observations("exchanged", "rest"), lambda op: op.node)
     turns = list(zip(*snapshots.values(), strict=False))
     sent = [sum(o.value for o in turn) for turn in turns]
     if len(sent) < 3 or any(b <= a for a, b in pairwise(sent)):

@@ -36,6 +36,7 @@ from sunder.history import plural
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import ENDED_EARLY, NEMESIS, READER, SAME_KEYS, SHORT_VALUES, Header, is_auditor
+from sunder.history.ranges import merge_ranges
 from sunder.nemeses.harm import LOSES_DATA, Harm
 from sunder.nemeses.schedule import read_value_limit
 from sunder.timeline.episodes import is_fault, timeline_of
@@ -258,7 +259,7 @@ def _prove_load(history: History, load: _Load, scope: Scope) -> Proof:
 
 def _count_under_faults(history: History, load: _Load) -> int:
     """Counts the operations that began and succeeded while some fault was certainly active."""
-    spans = _merge(each.certain for each in timeline_of(history).injected if each.certain)
+    spans = merge_ranges(each.certain for each in timeline_of(history).injected if each.certain)
     begins, ends = [begin for begin, _ in spans], [-NEVER, *(end for _, end in spans)]
     served = (op for own in load.served.values() for op in own)
     return sum(history.weigh(op) for op in served if op.end_ns <= ends[bisect_right(begins, op.invoke.time)])
@@ -540,17 +541,7 @@ def fault_windows(history: History) -> list[tuple[int, int]]:
             spans.append(
                 (begun[0] - 1, min([end, *(op.end if is_fault(op) else op.index for op in ends if op)]))
             )
-    return _merge(span for span in spans if span[0] < span[1])
-
-
-def _merge(spans: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
-    windows: list[tuple[int, int]] = []
-    for begin, stop in sorted(spans):
-        if windows and begin <= windows[-1][1]:
-            windows[-1] = windows[-1][0], max(windows[-1][1], stop)
-        else:
-            windows.append((begin, stop))
-    return windows
+    return merge_ranges(span for span in spans if span[0] < span[1])
 
 
 def _explain_failed_start(history: History, absent: Iterable[str]) -> str:

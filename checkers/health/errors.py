@@ -30,6 +30,7 @@ from sunder.history.errors import (
     classify_text,
     generalize,
 )
+from sunder.history.grouping import group_by
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import MAINTENANCE, Header, Process, is_auditor
 from sunder.timeline.episodes import Span
@@ -250,11 +251,12 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
 
 def _list_replacements(history: History) -> dict[tuple[Process, str | None], list[Operation]]:
     """Returns, for each connection, the operations after which the client reconnected."""
-    found: dict[tuple[Process, str | None], list[Operation]] = {}
-    for op in history.client:
-        if op.error_class == "client-killed" if op.f == "watch" else op.type == "info":
-            found.setdefault(_identify_connection(history, op), []).append(op)
-    return found
+    broken = (
+        op
+        for op in history.client
+        if (op.error_class == "client-killed" if op.f == "watch" else op.type == "info")
+    )
+    return group_by(broken, lambda op: _identify_connection(history, op))
 
 
 def _identify_connection(history: History, op: Operation) -> tuple[Process, str | None]:

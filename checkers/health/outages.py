@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import sys
 from bisect import bisect_right
-from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import pairwise
@@ -37,6 +36,7 @@ from sunder.checkers.verdict import (
     cap_list,
     conclude,
 )
+from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.history.op import is_auditor
 from sunder.timeline.episodes import Span, timeline_of
@@ -296,9 +296,7 @@ def _is_general(history: History, unserved: Sequence[Operation], used: set[str |
 
 def _kinds(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
     """Groups operations by their kind. Returns nothing if there is only one."""
-    found: defaultdict[str, list[Operation]] = defaultdict(list)
-    for op in operations:
-        found[kind_of(op)].append(op)
+    found = group_by(operations, kind_of)
     return found if len(found) > 1 else {}
 
 

@@ -26,6 +26,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
 )
 from sunder.history import plural
+from sunder.history.grouping import group_by
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
 from sunder.timeline.episodes import Span
@@ -74,9 +75,7 @@ class Properties(Checker):
 
     def check(self, history: History) -> Verdict:
         guaranteed = guarantee_of(history, self.name, PropertiesGuarantee)
-        answers: dict[str, list[Operation]] = {}
-        for op in history.select_observations("property"):
-            answers.setdefault(str(op.key), []).append(op)
+        answers = group_by(history.select_observations("property"), lambda op: str(op.key))
         restored, excuses = restores(history), Excuses(history)
         found: list[Anomaly] = []
         for name, message in guaranteed.always.items():

@@ -33,6 +33,7 @@ from sunder.checkers.verdict import (
 )
 from sunder.history import plural
 from sunder.history.compiled import NoColumns
+from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation
 from sunder.history.op import Header
 
@@ -173,10 +174,8 @@ Samples = dict[str, list[tuple[Operation, Usage]]]
 
 def read_samples(history: History) -> Samples:
     """Returns the samples of a history. Raises msgspec.ValidationError if one of them is malformed."""
-    found: Samples = {}
-    for op in history.select_observations(OBSERVATION):
-        found.setdefault(str(op.node), []).append((op, msgspec.convert(op.value, Usage)))
-    return dict(sorted(found.items()))
+    samples = ((op, msgspec.convert(op.value, Usage)) for op in history.select_observations(OBSERVATION))
+    return dict(sorted(group_by(samples, lambda each: str(each[0].node)).items()))
 
 
 def list_points(samples: Sequence[tuple[Operation, Usage]], resource: str) -> list[Point]:
@@ -253,12 +252,11 @@ def _prove_latency(history: History, limit_ns: int) -> Proof:
 
 def _list_calm_failures(history: History) -> dict[str | None, list[Operation]]:
     """Returns the operations of each node that did not succeed, although no fault was active."""
-    found: dict[str | None, list[Operation]] = {}
-    excuses = Excuses(history)
-    for op in history.client if history.header.keeps_books else ():
-        if op.type != "ok" and op.parent is None and isinstance(op.process, int) and is_calm(excuses, op):
-            found.setdefault(op.node, []).append(op)
-    return found
+    excuses, operations = Excuses(history), history.client if history.header.keeps_books else ()
+    failed = (
+        op for op in operations if op.type != "ok" and op.parent is None and isinstance(op.process, int)
+    )
+    return group_by((op for op in failed if is_calm(excuses, op)), lambda op: op.node)
 
 
 def _slow_nodes(history: History, limit_ns: int) -> Iterator[Anomaly]:

@@ -16,6 +16,7 @@ from sunder.checkers.guarantees import LockGuarantee, guarantee_of
 from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude
+from sunder.history.grouping import group_by
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Process
 
@@ -128,9 +129,7 @@ def _holders(key: Any, ops: list[Operation], *, ordered: bool) -> list[Anomaly]:
     holder: Operation | None = None
     running: dict[str, list[tuple[int, int, int, Operation]]] = {"acquire": [], "release": []}
     took_effect: set[int] = set()
-    releases: dict[Process, list[Operation]] = {}
-    for op in (each for each in ops if each.f == "release"):
-        releases.setdefault(op.process, []).append(op)
+    releases = group_by((op for op in ops if op.f == "release"), lambda op: op.process)
 
     def next_running(f: str) -> Operation | None:
         """Returns the running acquire or release that ends first, and marks it as done. Returns None if none is running."""

@@ -26,6 +26,7 @@ from sunder.checkers.kinds import Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
 from sunder.history import plural
+from sunder.history.grouping import group_by
 from sunder.history.history import NEVER, History, Malformed, Operation
 from sunder.timeline.operations import get_written_value
 
@@ -201,14 +202,12 @@ class Writes:
         are left out.
         """
         places = Counter((change.key, change.value) for change in changes)
-        equal: defaultdict[tuple[Any, Any], list[Operation]] = defaultdict(list)
-        for op in self.every:
-            if (
-                op.possible
-                and self.times[op.key, get_written_value(op)] == places[op.key, get_written_value(op)]
-            ):
-                equal[op.key, get_written_value(op)].append(op)
-        pairs = {name: zip(ops, sorted(op.end for op in ops), strict=True) for name, ops in equal.items()}
+        equal = group_by((op for op in self.every if op.possible), lambda op: (op.key, get_written_value(op)))
+        pairs = {
+            name: zip(ops, sorted(op.end for op in ops), strict=True)
+            for name, ops in equal.items()
+            if len(ops) == places[name]
+        }
         for change in changes:
             if (write := self.of(change)) is not None:
                 yield change, write, write.end
@@ -400,13 +399,11 @@ def _find_outdated_reads(history: History) -> Iterator[Anomaly]:
 
 def _executed_twice(writes: Writes, known: dict[Place, tuple[WatchedChange, Operation]]) -> Iterator[Anomaly]:
     """Finds values that appear at more positions than there were writes of this value."""
-    places: defaultdict[tuple[Any, Any], list[Place]] = defaultdict(list)
-    for change in _in_order(change for change, _ in known.values()):
-        places[change.key, change.value].append(change.place)
+    places = group_by(_in_order(change for change, _ in known.values()), lambda each: (each.key, each.value))
     for (key, value), several in places.items():
         if 0 < (count := writes.times[key, value]) < len(several):
             message = f"{value} was written to {key} {how_often(count)}, but has {len(several)} positions"
-            steps = [(known[place][1], f"shows it at position {place[0]}") for place in several[:3]]
+            steps = [(known[each.place][1], f"shows it at position {each.position}") for each in several[:3]]
             yield anomaly("repeated", key, message, [(writes.first[key, value], "wrote it"), *steps])
 
 
