@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -12,7 +12,7 @@ from sunder.checkers.registry import CHECKERS, explain_malformed
 from sunder.checkers.verdict import OverBudget, Valid, Verdict, conclude, label
 from sunder.history import shape
 from sunder.history.compiled import unwrapped_signals
-from sunder.history.history import History, Malformed, TooLarge, Undecidable
+from sunder.history.history import History, Malformed, TooLarge, Undecidable, get_guarantee_options
 from sunder.history.stored import Shortened
 
 UNANSWERED = "no operation of a client succeeded, so nothing was tested"
@@ -42,8 +42,7 @@ def check_all(
         if not history.large:
             # Read all operations here, so that a damaged history raises Malformed before any checker runs.
             _ = history.operations
-        parameters = history.header.guarantees.get("linearizability")
-        has_model = isinstance(parameters, dict) and bool(cast("dict[str, Any]", parameters).get("model"))
+        has_model = get_guarantee_options(history, "linearizability").get("model")
         modelled = {"linearizability"} if has_model else set[str]()
         # Users' checkers may accept any values.
         typed = {name for name in of_data if CHECKERS[name].guarantee is not None}

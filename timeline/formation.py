@@ -1,10 +1,9 @@
 """Reads which nodes served clients before the first fault, and how the clients were connected to them."""
 
-from contextlib import suppress
-
 import msgspec
 
 from sunder.history.history import History
+from sunder.timeline.observations import read_valid
 
 FORMATION = "formation"
 """The name of the observation whose value is a `Formed`."""
@@ -104,27 +103,19 @@ class Connections(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def connections_of(history: History) -> Connections:
-    for op in history.select_observations("connections")[-1:]:
-        with suppress(msgspec.ValidationError):
-            return msgspec.convert(op.value, Connections)
-    return Connections()
+    return read_valid(history.select_observations("connections")[-1:], Connections) or Connections()
 
 
 def list_standbys(history: History, *, at_first: bool = False) -> tuple[str, ...]:
     """Returns the nodes that refused reads when the harness last tested the formation, or before the first fault."""
     probes = history.select_observations(FORMATION)
-    for op in probes[:1] if at_first else probes[-1:]:
-        with suppress(msgspec.ValidationError):
-            return msgspec.convert(op.value, Formed).standbys
-    return ()
+    formed = read_valid(probes[:1] if at_first else probes[-1:], Formed)
+    return formed.standbys if formed else ()
 
 
 def read_first_formation(history: History) -> Formed | None:
     """Returns the result of the canary test before the first fault, or None if the history has none."""
-    for op in history.select_observations(FORMATION)[:1]:
-        with suppress(msgspec.ValidationError):
-            return msgspec.convert(op.value, Formed)
-    return None
+    return read_valid(history.select_observations(FORMATION)[:1], Formed)
 
 
 def serving(history: History) -> tuple[str, ...]:
@@ -135,5 +126,5 @@ def serving(history: History) -> tuple[str, ...]:
 
 def has_equal_nodes(history: History) -> bool:
     """Whether every node served reads and writes before the first fault."""
-    first = history.select_observations(FORMATION)[:1]
-    return bool(serving(history)) and not msgspec.convert(first[0].value, Formed).read_only
+    formed = read_first_formation(history)
+    return bool(formed and serving(history) and not formed.read_only)

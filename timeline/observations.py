@@ -1,6 +1,6 @@
 """Reads what sunder has observed, such as each node's data and hints after the heal, and the primary replicas of each key."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
@@ -50,6 +50,14 @@ def read_observation(probe: Operation, kind: type[T]) -> T:
 def read_observations(history: History, name: str, kind: type[T]) -> list[tuple[Operation, T]]:
     """Returns each observation of this name with its value. Raises Undecidable if one does not have this type."""
     return [(probe, read_observation(probe, kind)) for probe in history.select_observations(name)]
+
+
+def read_valid(probes: Iterable[Operation], kind: type[T]) -> T | None:
+    """Returns the value of the first of these observations that has this type, or None."""
+    for probe in probes:
+        with suppress(msgspec.ValidationError):
+            return msgspec.convert(probe.value, kind)
+    return None
 
 
 def stage(history: History, name: str) -> Stage:

@@ -3,7 +3,7 @@
 from typing import Any, cast
 
 from sunder.history.errors import UNSENT
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header, Process
 from sunder.timeline import formation
 
@@ -48,12 +48,14 @@ def get_written_value(op: Operation) -> Any:
 
 def identify_client(header: Header, process: Process) -> Process:
     """Returns the client of a process. After an operation without an answer, a client continues under a new number."""
+    clients = count_clients(header)
+    return process % clients if isinstance(process, int) and clients < NEVER else process
+
+
+def count_clients(header: Header) -> int:
+    """Returns NEVER if the header does not say how many clients there were."""
     clients = header.config.get("concurrency")
-    return (
-        process % clients
-        if isinstance(process, int) and isinstance(clients, int) and clients > 0
-        else process
-    )
+    return clients if isinstance(clients, int) and clients > 0 else NEVER
 
 
 def may_need_lock(history: History, op: Operation) -> bool:

@@ -57,8 +57,6 @@ from sunder.timeline.episodes import Span, timeline_of
 from sunder.timeline.observations import is_partial, list_exits, read_observation, select_records
 from sunder.timeline.steps import INJECTION, list_nodes, seen_after
 
-"""Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
-
 FINISHED, KILLED, TERMINATED = "exit status 0", "exit status 137", "exit status 143"
 
 UNCAUGHT_EXITS = ("exit status 1", TERMINATED)
@@ -505,17 +503,7 @@ def _crash(history: History, seen: Seen, alarm: Match | None) -> Anomaly:
         message = f"Crash: {what}, although sunder did not stop it; its log says: {alarm.text}"
     else:
         message = f"Crash: {what}: {logs.quote_alarm(alarm)}"
-    context = logs.last_fault(history, ended.at_ns)
-    found = anomaly(
-        "crash",
-        None,
-        message,
-        [(seen.probe, what)],
-        context=context,
-        obligation=f"node:{ended.node}",
-        node=ended.node,
-        at_ns=ended.at_ns,
-    )
+    found = _at_exit(history, seen, "crash", message, what)
     return logs.with_trace(found, alarm) if alarm else found
 
 
@@ -524,19 +512,17 @@ def _describe_loop(history: History, seen: Seen) -> Anomaly:
     who = f"{ended.program} on {ended.node}" if ended.program else ended.node
     where = f" in {ended.stack[0].function}" if ended.stack else ""
     what = f"{who} looped forever{where}, so sunder killed it{logs.when(ended.at_ns)}"
-    context, kind = logs.last_fault(history, ended.at_ns), "endless-loop"
-    found = anomaly(
-        kind,
-        None,
-        f"Endless loop: {what}",
-        [(seen.probe, what)],
-        context=context,
-        obligation=f"node:{ended.node}",
-        node=ended.node,
-        at_ns=ended.at_ns,
-    )
+    found = _at_exit(history, seen, "endless-loop", f"Endless loop: {what}", what)
     named = logs.with_stack(Match(0, "crash", what), ended)
-    return msgspec.structs.replace(found, trace=named.trace, origin=f"{kind}/{named.origin}")
+    return msgspec.structs.replace(found, trace=named.trace, origin=f"{found.kind}/{named.origin}")
+
+
+def _at_exit(history: History, seen: Seen, kind: str, message: str, what: str) -> Anomaly:
+    node, at_ns = seen.exit.node, seen.exit.at_ns
+    steps, context = [(seen.probe, what)], logs.last_fault(history, at_ns)
+    return anomaly(
+        kind, None, message, steps, context=context, obligation=f"node:{node}", node=node, at_ns=at_ns
+    )
 
 
 def _read_exits(history: History) -> tuple[list[Seen], Processes]:

@@ -8,6 +8,7 @@ FATAL_SIGNALS = {
     f"exit status {128 + number}": f"SIG{name}"
     for number, name in ((4, "ILL"), (5, "TRAP"), (6, "ABRT"), (7, "BUS"), (8, "FPE"), (11, "SEGV"))
 }
+"""Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
 
 ORIGIN_MAX, ERROR_WORDS_MAX = 120, 10
 

@@ -40,8 +40,8 @@ from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.history.op import is_auditor
 from sunder.timeline.episodes import Span, timeline_of
-from sunder.timeline.operations import identify_client, kind_of, locate, may_need_lock
-from sunder.timeline.steps import describe_failpoint, description, find_injection, name_of
+from sunder.timeline.operations import count_clients, identify_client, kind_of, locate, may_need_lock
+from sunder.timeline.steps import describe_failpoint, description, family_of, find_injection, name_of
 
 OUTAGE_NS_MIN = 100_000_000
 """A shorter time without service is not an outage, unless the guarantee sets a lower limit."""
@@ -68,10 +68,6 @@ class Fault(msgspec.Struct, frozen=True):
 
     op: Operation
     at_ns: int
-
-    @property
-    def family(self) -> str:
-        return str(self.op.invoke.meta.get("family"))
 
     def __str__(self) -> str:
         """
@@ -181,7 +177,8 @@ class Outages(Checker):
                     p99_ms=slowest_ms,
                 )
             )
-            families[fault.family] = max(families.get(fault.family, 0.0), seconds)
+            family = family_of(fault.op)
+            families[family] = max(families.get(family, 0.0), seconds)
         costs.sort(key=lambda cost: (-cost.down_seconds, -(cost.p99_ms or 0)))
         evidence = {
             "down_seconds": families,
@@ -280,14 +277,9 @@ def _describe_wait(history: History, outage: Outage, op: Operation) -> Incident:
     return Incident(kinds, span, locate(history, op), client if isinstance(client, int) else None)
 
 
-def _count_clients(history: History) -> int:
-    clients = history.header.config.get("concurrency")
-    return clients if isinstance(clients, int) and clients > 0 else sys.maxsize
-
-
 def _is_general(history: History, unserved: Sequence[Operation], used: set[str | None]) -> bool:
     """Whether these operations come from most clients, or go to most of the `used` nodes."""
-    clients, serving = _count_clients(history), {*history.header.serving}
+    clients, serving = count_clients(history.header), {*history.header.serving}
     # A client continues under a new number after an operation without an answer.
     hit = {op.process % clients for op in unserved if isinstance(op.process, int)}
     nodes = min(len(used & serving or serving), clients)
@@ -385,7 +377,7 @@ def _outages(
         while begins[gap] < op.end_ns:
             waiting[gap].append(op)
             gap += 1
-    clients, used = _count_clients(history), {op.node for op in operations}
+    clients, used = count_clients(history.header), {op.node for op in operations}
     for (begin_ns, end_ns, before, after), asked in zip(gaps, waiting, strict=True):
         for part, until_ns in _without_silence(asked, clients, end_ns):
             from_ns = max(begin_ns, part[0].invoke.time)

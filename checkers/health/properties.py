@@ -31,6 +31,7 @@ from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
 from sunder.timeline.episodes import Span
 from sunder.timeline.observations import read_observations
+from sunder.timeline.steps import as_mapping
 
 
 class Calls(msgspec.Struct, omit_defaults=True):
@@ -64,14 +65,9 @@ class Properties(Checker):
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:
-        declared: Any = header.guarantees.get(cls.name)
-        kinds = cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
-        named = (
-            cast("dict[str, Any]", each)
-            for each in map(kinds.get, ("always", "grows"))
-            if isinstance(each, dict)
-        )
-        return [f"property:{name}" for each in named for name in each] or [cls.name]
+        declared = as_mapping(header.guarantees.get(cls.name))
+        named = [*as_mapping(declared.get("always")), *as_mapping(declared.get("grows"))]
+        return [f"property:{name}" for name in named] or [cls.name]
 
     def check(self, history: History) -> Verdict:
         guaranteed = guarantee_of(history, self.name, PropertiesGuarantee)
@@ -216,9 +212,7 @@ def _contradictions(
                 undone.setdefault(position, []).append(first.pop(position)[1])
         if settled == NEVER:
             return  # the restore failed, so nothing is known about the data
-        answer: Any = op.value
-        facts = cast("dict[str, Any]", answer) if isinstance(answer, dict) else {}
-        for position, value in facts.items():
+        for position, value in as_mapping(op.value).items():
             if value in undone.get(position, ()) or (op.index <= settled and position not in first):
                 continue
             other, known = first.setdefault(position, (op, value))

@@ -38,14 +38,13 @@ class Sequential(Checker):
     def check(self, history: History) -> Verdict:
         # A linearizable history is sequentially consistent, and real time makes its order much easier to find.
         strict = Linearizability().check(history)
+        scope = Scope.of_answers(history, "get", "put", "cas", "delete")
         if strict.valid is Valid.VALID:
-            scope = Scope.of_answers(history, "get", "put", "cas", "delete")
             return conclude(history, self, evidence=strict.evidence, scope=scope)
         found, undecided, evidence = judge_as_transactions(history, "strong-session-serializable")
         reasons = [undecided] if undecided else []
         if not found and history.header.guarantees.get(self.name) == "ordered-sequential":
             found = _writes_out_of_order(history, reasons)
-        scope = Scope.of_answers(history, "get", "put", "cas", "delete")
         return conclude(history, self, found, reasons, evidence=evidence, scope=scope)
 
 

@@ -125,12 +125,9 @@ class Sessions(Checker):
             plain = RegisterSessions(history, guarantee.kinds, found)
             plain.run()
             counts.reads, counts.reads_judged = plain.reads, plain.reads_judged
-            scope = Scope.of_answers(history, "get").counting(counts.reads_judged, "reads")
-            return conclude(
-                history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope
-            )
-        for graph in version_graphs(history).values():
-            _Judge(graph, guarantee, most, counts, found, history.once(sessions_of)).run()
+        else:
+            for graph in version_graphs(history).values():
+                _Judge(graph, guarantee, most, counts, found, history.once(sessions_of)).run()
         scope = Scope.of_answers(history, "get").counting(counts.reads_judged, "reads")
         return conclude(history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope)
 

@@ -8,7 +8,7 @@ sample grows with the number of faults, and not with the number of operations.
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
-from typing import Any, cast
+from typing import Any
 
 from sunder.checkers.health.errors import is_known
 from sunder.checkers.health.outages import OUTAGE_NS_MIN, SILENCE_NS_MAX
@@ -17,7 +17,8 @@ from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.timeline import Timeline
-from sunder.timeline.operations import kind_of
+from sunder.timeline.operations import count_clients, kind_of
+from sunder.timeline.steps import as_mapping
 
 FIRST_EVENTS = 4_000
 """The first events of a run are all kept, up to this number. They show whether the nodes share their data."""
@@ -106,12 +107,9 @@ class HealthSample:
 
     def __init__(self, header: Header) -> None:
         self._header = header
-        guarantee: Any = header.guarantees.get("outages")
-        options = cast("dict[str, object]", guarantee) if isinstance(guarantee, dict) else {}
-        seconds = options.get("seconds_max")
+        seconds = as_mapping(header.guarantees.get("outages")).get("seconds_max")
         self._limit_ns = min(seconds, 1e9) * 1e9 if isinstance(seconds, int | float) else float("inf")
-        clients = header.config.get("concurrency")
-        self._clients = clients if isinstance(clients, int) and clients > 0 else 1 << 62
+        self._clients = count_clients(header)
         self.harness_events: list[Op] = []
         self._frequent = deque[Op](maxlen=FREQUENT_MAX)
         self._is_healed = False

@@ -45,7 +45,7 @@ from sunder.harness.judging.result import Judgement
 from sunder.harness.judging.verdicts import Judged
 from sunder.history import plural
 from sunder.history.excerpt import Excerpt
-from sunder.history.history import History, Operation, match_events, pair_events
+from sunder.history.history import HARNESS, History, Operation, match_events, pair_events
 from sunder.history.op import AUDITED, NEMESIS, PROBE, Header, Op, Process, is_auditor
 from sunder.history.ranges import merge_ranges
 from sunder.history.stored import without_gc
@@ -77,7 +77,6 @@ UNSAMPLED_EVENTS_MAX = 100_000
 OF_DATA = frozenset({"replica", "hints", "primaries", "quorums", "absent"})
 """The observations after the heal that checkers of data use."""
 
-HARNESS = (NEMESIS, PROBE)
 
 NO_WINDOW = -1
 """The window number for keys that are used during the whole run, and for the key that clients use after the heal."""
