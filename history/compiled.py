@@ -65,6 +65,7 @@ CACHE_BYTES = 8 << 20
 _HEAD_BYTES = 4096
 
 _SAMPLE_BYTES = 1024 * 1024
+"""The number of lines in a file is estimated from so many of its first bytes."""
 
 COMPILING = "compiling the checkers for large histories; this takes half a minute, but only once"
 MISSING = "this history is large: sunder's extra `large` judges it faster (in a checkout: pip install -e '.[large]')"
@@ -78,15 +79,10 @@ def worthwhile(events: int) -> bool:
     )
 
 
-def lines_in(text: bytes | mmap, begin: int, end: int) -> int:
-    """Estimates the number of lines in `text[begin:end]` from the first megabyte."""
-    sample = text[begin : min(begin + _SAMPLE_BYTES, end)]
-    return (end - begin) * sample.count(b"\n") // max(len(sample), 1)
-
-
 def worthwhile_for(text: bytes | mmap, begin: int = 0) -> bool:
     """Whether compiled kernels save CPU time for this file. Long events and transactions count as several short ones."""
-    events = max(lines_in(text, begin, len(text)), (len(text) - begin) // EVENT_BYTES)
+    size, sample = len(text) - begin, text[begin : begin + _SAMPLE_BYTES]
+    events = max(size * sample.count(b"\n") // max(len(sample), 1), size // EVENT_BYTES)
     has_transactions = _TRANSACTION.search(text[begin : begin + _HEAD_BYTES]) is not None
     return worthwhile(events * (TRANSACTION_EVENTS if has_transactions else 1))
 

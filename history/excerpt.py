@@ -57,6 +57,3 @@ class Excerpt(History):
 
     def may_precede_gap(self, op: Operation, kind: str) -> bool:
         return self.gaps is None or op.index in self.gaps.get(kind, ())
-
-    def _some(self, indexes: Iterable[int]) -> list[Op]:
-        return [*map(self.event, indexes)]

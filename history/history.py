@@ -327,7 +327,7 @@ class History:
 
     def _some(self, indexes: Iterable[int]) -> list[Op]:
         """Returns the events with these indexes, in the given order."""
-        return [self.events[index] for index in indexes]
+        return [*map(self.event, indexes)]
 
 
 class _Part(History):

@@ -98,8 +98,7 @@ class JournalStream:
     def read_again(self, first: int, last: int) -> Iterator[Op]:
         """Yields the events from the index `first` to the index `last`. They must have been read before."""
         at = bisect_right(self._indexes, first) - 1
-        cursor = _Cursor(self._path, self._positions[at], self._indexes[at])
-        try:
+        with closing(_Cursor(self._path, self._positions[at], self._indexes[at])) as cursor:
             if not at:
                 cursor.take_header()
             while cursor.index <= last and (events := cursor.read()):
@@ -107,8 +106,6 @@ class JournalStream:
                 yield from events[max(0, first - begin) : last + 1 - begin]
             if cursor.index <= last and is_event(cursor.rest):
                 yield from decode_events(cursor.rest, cursor.index)
-        finally:
-            cursor.close()
 
     def close(self) -> None:
         self._cursor.close()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from itertools import accumulate
 from operator import add
 from typing import TYPE_CHECKING, NamedTuple, Protocol, cast
@@ -127,16 +127,11 @@ class Timeline:
 
     def tally(self, nodes: Iterable[str | None] | None = None, bins: Iterable[int] | None = None) -> Tally:
         """Returns the sum of these nodes' operations in these bins. The defaults are all nodes and all bins."""
-        rows = [
-            *self._rows(self._counts if nodes is None else nodes, [*(self.bins if bins is None else bins)])
-        ]
+        counts = [self._counts.get(node, {}) for node in (self._counts if nodes is None else nodes)]
+        bins = [*(self.bins if bins is None else bins)]
+        rows = [own[at] for own in counts for at in bins if at in own]
         *latencies, fail, info = rows[0] if len(rows) == 1 else map(sum, zip(_EMPTY, *rows, strict=True))
         return Tally(tuple(latencies), fail, info)
-
-    def _rows(self, nodes: Iterable[str | None], bins: list[int]) -> Iterator[array[int]]:
-        for node in nodes:
-            rows = self._counts.get(node, {})
-            yield from (rows[at] for at in bins if at in rows)
 
     def _row(self, node: str | None, time_ns: int) -> array[int]:
         """Returns the counts of a node at a time. Widens the bins until they reach this time."""

@@ -112,14 +112,8 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
         return found if only_links else tuple(node for node in found if node not in self.protected)
 
 
-def scheme(
-    families: Collection[str],
-    scope: Scope,
-    windows: list[tuple[int, int]],
-    interval_ns: int,
-    draw: Draw,
-    *,
-    in_rounds: bool = False,
+def plan_parts(
+    injections: "Injections", windows: list[tuple[int, int]], interval_ns: int
 ) -> list[TimedFault]:
     """Plans the faults of a run: a burst about every `interval_ns`.
 
@@ -129,17 +123,10 @@ def scheme(
     again only after its last fault was healed. At any time, at most one family affects processes and disks.
     Membership changes are not undone.
 
-    If the plan is `in_rounds`, each burst begins when the one before it is healed, and most of them end with a Settle.
+    If the `injections` are `in_rounds`, each burst begins when the one before it is healed, and most of them end with a Settle.
     Crashes are then often short, and often come in stages or loops. Some partitions cut off the primary replicas of a key.
     It lasts longer than its parts if a family would otherwise never be injected.
     """
-    return plan_parts(Injections(families, scope, draw, in_rounds=in_rounds), windows, interval_ns)
-
-
-def plan_parts(
-    injections: "Injections", windows: list[tuple[int, int]], interval_ns: int
-) -> list[TimedFault]:
-    """Like `scheme`, but `injections` chooses the faults."""
     in_rounds = injections.in_rounds
     planned: list[TimedFault] = []
     late_ns = 0

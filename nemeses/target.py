@@ -32,7 +32,7 @@ SENDER, RECEIVER = "last sender", "last receiver"
 FOLLOWER = "follower"
 """The target that stands for a random node other than the leader."""
 
-MINORITY_WITH_LEADER, MINORITY_WITHOUT_LEADER = f"minority with {LEADER}", f"minority without {LEADER}"
+MINORITY_WITH_LEADER = f"minority with {LEADER}"
 
 _PRIMARIES_OF = "primaries of "
 _GROUP = re.compile(f"(minority|majority) (with|without) {LEADER}")

@@ -335,7 +335,8 @@ def _why_no_effect(
     if proof.get("verified") is True and UNCONFIRMED in seen_after(op):
         return str(seen_after(op)[UNCONFIRMED])
     if proof.get("verified") is True:
-        carries = _links_with_traffic(op, after) if op.f == "partition" and after is not None else []
+        cut = list_links(op) if op.f == "partition" else []
+        carries = [f"{a}>{b}" for a, b in cut if after is not None and after.carries(a, b)]
         return f"traffic still passed on {', '.join(carries)}" if carries else ""
     if op.complete is None:
         return "the injection never finished"
@@ -350,11 +351,6 @@ def _why_no_effect(
         return UNCHANGED
     are_dead = seen and all(each == {"process": "dead", "unsynced": 0} for each in seen.values())
     return ONLY_KILLED if op.f == "power-loss" and are_dead else UNSEEN
-
-
-def _links_with_traffic(op: Operation, after: ClusterState) -> list[str]:
-    """Returns the blocked links that still carried traffic."""
-    return [f"{a}>{b}" for a, b in list_links(op) if after.carries(a, b)]
 
 
 def _find_first_ending(history: History, fault: Operation) -> Operation | None:

@@ -67,11 +67,9 @@ def unpack_archive(path: Path) -> Path:
 
 def _is_archive(path: Path) -> bool:
     with suppress(OSError, EOFError, zlib.error, lzma.LZMAError):  # treat a damaged file as an ordinary file
-        # Look for a zero byte first, because this is fast. Every archive has one, and text has none.
-        head = limits.head(path, 512)
-        if head.startswith(b"PK\3\4"):  # `is_zipfile` does not recognise capsules that were cut off
+        if limits.head(path, 4) == b"PK\3\4":  # `is_zipfile` does not recognise capsules that were cut off
             return True
-        return b"\0" in head and (tarfile.is_tarfile(path) or zipfile.is_zipfile(path))
+        return tarfile.is_tarfile(path) or zipfile.is_zipfile(path)
     return False
 
 

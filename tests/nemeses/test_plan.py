@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 import pytest
-from fault_plans import plan
+from fault_plans import plan, scheme
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -50,7 +50,6 @@ from sunder.nemeses.plan import (
     continue_plan,
     creeping,
     parts,
-    scheme,
 )
 from sunder.nemeses.target import is_late, nodes_in
 

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 from sunder.nemeses.draw import Draw
-from sunder.nemeses.plan import Scope, scheme
+from sunder.nemeses.plan import Injections, Scope, plan_parts
 from sunder.nemeses.schedule import TimedFault
+
+
+def scheme(families, scope, windows, interval_ns, draw, *, in_rounds=False):
+    return plan_parts(Injections(families, scope, draw, in_rounds=in_rounds), windows, interval_ns)
 
 
 def plan(

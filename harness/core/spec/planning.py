@@ -12,7 +12,15 @@ from sunder.nemeses.dense import DenseInjections
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
-from sunder.nemeses.plan import Scope, budget, creeping, divide_into_rounds, parts, plan_parts, scheme
+from sunder.nemeses.plan import (
+    Injections,
+    Scope,
+    budget,
+    creeping,
+    divide_into_rounds,
+    parts,
+    plan_parts,
+)
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import FOLLOWER, nodes_in
 
@@ -66,9 +74,9 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
         injections = DenseInjections(
             families, scope, draw, election_ns=test.election_ns, failover_ns=test.failover_wait_ns
         )
-        planned = plan_parts(injections, windows, interval_ns)
     else:
-        planned = scheme(families, scope, windows, interval_ns, draw, in_rounds=test.has_own_rounds)
+        injections = Injections(families, scope, draw, in_rounds=test.has_own_rounds)
+    planned = plan_parts(injections, windows, interval_ns)
     if MAINTENANCE in test.families:
         operations, end_ns = list_targets(test), test.time_ns
         if test.has_own_rounds and planned:

@@ -8,6 +8,7 @@ from typing import Any
 import fault_table
 import msgspec
 import pytest
+from fault_plans import scheme
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -16,7 +17,7 @@ from sunder.harness.config import fault_schedule
 from sunder.harness.config.configuration import resolve
 from sunder.machine.draws import Draws
 from sunder.nemeses.fault import FAMILIES, Heal, Kill, Partition, Pause, Restart, Skew, Stop, Wipe
-from sunder.nemeses.plan import Scope, parts, scheme
+from sunder.nemeses.plan import Scope, parts
 
 FIVE = ("n1", "n2", "n3", "n4", "n5")
 SECOND = 1_000_000_000
