@@ -79,10 +79,8 @@ def watch(ctx: Context, i: int, options: Options) -> Ask:
     keys, and some watches start a new stream in the past or in the future.
     """
     key = f"k{ctx.draw('key', i) % options.keys}"
-    delete_every, restart_every = (
-        DELETE_EVERY[ctx.draw("deletes") % 2],
-        RESTART_EVERY[ctx.draw("restarts") % 2],
-    )
+    delete_every = DELETE_EVERY[ctx.draw("deletes") % 2]
+    restart_every = RESTART_EVERY[ctx.draw("restarts") % 2]
     if ctx.draw("f", i) % 2:
         is_delete = options.streams_deletes and ctx.draw("delete", i) % delete_every == 0
         return Ask("delete", key) if is_delete else Ask("put", key, i + 1)

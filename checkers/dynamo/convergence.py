@@ -238,10 +238,8 @@ def _compare_answers(
     undecided = [*unproved]
     if history.select_observations("replica", "read"):  # reads of a quorum can hide a replica that differs
         stored = KeyCounts()
-        diverged, known = (
-            _diverged_keys(history, "full-read", stored, undecided),
-            {each.key for each in found},
-        )
+        diverged = _diverged_keys(history, "full-read", stored, undecided)
+        known = {each.key for each in found}
         found += [each for each in diverged if each.key not in known]
         counts.keys_diverged = max(counts.keys_diverged, stored.keys_diverged)
     found = found or _too_slow(times, undecided, needs_times=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Annotated
+from typing import Annotated, TypeVar
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -100,13 +100,10 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 NOTHING_MEASURED = Figures()
 
 
-def add_writes(counts: Iterable[WriteCounts | None]) -> WriteCounts | None:
-    """Returns the sum of the counts that exist, or None if there are none."""
-    known = [each for each in counts if each is not None]
-    return sum(known, WriteCounts()) if known else None
+Counts = TypeVar("Counts", WriteCounts, SiblingCounts)
 
 
-def add_siblings(counts: Iterable[SiblingCounts | None]) -> SiblingCounts | None:
+def add_counts(counts: Iterable[Counts | None]) -> Counts | None:
     """Returns the sum of the counts that exist, or None if there are none."""
     known = [each for each in counts if each is not None]
-    return sum(known, SiblingCounts()) if known else None
+    return sum(known[1:], known[0]) if known else None

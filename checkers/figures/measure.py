@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from sunder.checkers.figures.account import accounts_of
-from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts, add_siblings, add_writes
+from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts, add_counts
 from sunder.checkers.figures.elements import list_element_fates
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.health.agreement import Agreement, read_agreement
@@ -41,7 +41,7 @@ def count_siblings(history: History, verdicts: Verdicts) -> SiblingCounts | None
     if "siblings" not in verdicts:
         return None
     accounts = _unless_undecidable(lambda: accounts_of(_select_timeline(history)))
-    return add_siblings(each.siblings.counts for each in (accounts or {}).values())
+    return add_counts(each.siblings.counts for each in (accounts or {}).values())
 
 
 def measure_convergence(history: History, verdicts: Verdicts) -> Figures:
@@ -84,7 +84,7 @@ def _count_writes(history: History, verdicts: Verdicts) -> WriteCounts | None:
     elif is_run and "linearizability" in verdicts and _is_register(history):
         fates = _list_linearizable_fates(history, verdicts["linearizability"], elements)
     of_elements = WriteCounts.of(list_element_fates(history), are_elements=True) if has_elements else None
-    return add_writes([None if fates is None else WriteCounts.of(fates), of_elements])
+    return add_counts([None if fates is None else WriteCounts.of(fates), of_elements])
 
 
 def _is_register(history: History) -> bool:

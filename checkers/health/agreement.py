@@ -378,7 +378,7 @@ def measure(history: History, limit_seconds: float | None) -> Measured | None:
         return None
 
     def since(at_ns: int) -> float:
-        return round(max(0, at_ns - healed_ns) / 1e9, 3)
+        return _seconds(at_ns - healed_ns)
 
     shown = [*snapshots[: -1 : len(snapshots) // CURVE_MAX + 1], snapshots[-1]]
     agreement = Agreement(

@@ -97,10 +97,8 @@ def _find_later_write_ns(timeline: FaultTimeline, episode: Episode) -> int:
 
     Such a write shows that the node was not shutting down.
     """
-    operations, since_ns = (
-        timeline.history.client,
-        _find_error_ns(timeline, episode) + AT_ONCE_SECONDS * SECOND,
-    )
+    operations = timeline.history.client
+    since_ns = _find_error_ns(timeline, episode) + AT_ONCE_SECONDS * SECOND
     later = islice(operations, bisect_left(operations, since_ns, key=lambda op: op.invoke.time), None)
     answered = _select_answered(timeline, episode, later)
     return next((op.end_ns for op in answered if op.type == "ok" and is_write(op)), NEVER)

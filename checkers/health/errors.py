@@ -126,10 +126,8 @@ class Ledger:
 
     def prove(self, succeeded: Scope) -> Proof:
         """Returns the proof of the obligation `errors`. `succeeded` is the scope of the operations that succeeded."""
-        sums, scope = (
-            self.sum_accounts(),
-            succeeded.counting(succeeded.count + self.counts.total(), "operations"),
-        )
+        sums = self.sum_accounts()
+        scope = succeeded.counting(succeeded.count + self.counts.total(), "operations")
         if OPEN not in sums:
             judged = sums.pop(JUDGED, 0)
             causes = ", ".join(f"{account}: {count:,}" for account, count in sums.items())
@@ -235,10 +233,8 @@ def describe_error(history: History, op: Operation, error_class: ErrorClass, ser
 
     The cause may be that old, because an idle connection fails only at its next call.
     """
-    client, kinds = (
-        identify_client(history.header, op.process),
-        INCIDENTS.get(error_class, (IncidentKind.OTHER_ERROR,)),
-    )
+    client = identify_client(history.header, op.process)
+    kinds = INCIDENTS.get(error_class, (IncidentKind.OTHER_ERROR,))
     if error_class == "client-killed":
         # The client may have several connections, so a success on one says nothing about the others.
         replaced = history.once(_list_replacements).get(_identify_connection(history, op), [])

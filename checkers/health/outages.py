@@ -304,10 +304,8 @@ def _explain_unmeasured_outage(
     served = [op for op in operations if op.type == "ok"]
     if heal is None or not (earlier := [op.end_ns for op in served if op.end < heal]):
         return ""
-    last_ns, next_ns = (
-        max(earlier),
-        min((op.end_ns for op in served if op.end > heal), default=history.last_ns),
-    )
+    last_ns = max(earlier)
+    next_ns = min((op.end_ns for op in served if op.end > heal), default=history.last_ns)
     unserved = sum(
         op.index < heal and op.end_ns > last_ns + OUTAGE_NS_MIN for op in operations if op.type != "ok"
     )

@@ -137,10 +137,8 @@ def _proof(
                 )
     errors = sum(each.errors for _, each in own)
     failed = f"; {plural.count(errors, 'more call')} got no answer" if errors else ""
-    nodes, evaluations = (
-        [str(node) for node, each in own if each.answers],
-        sum(each.answers for _, each in own),
-    )
+    nodes = [str(node) for node, each in own if each.answers]
+    evaluations = sum(each.answers for _, each in own)
     return mark_met(
         obligation,
         f"evaluated {how_often(evaluations)} on {', '.join(nodes)}{failed}",

@@ -94,10 +94,8 @@ def judge_silences(history: History, excuses: Excuses) -> Iterator[Anomaly | Pro
                 OBLIGATION, f"{text}, which the {cover.episode} may explain: read the node's log"
             )
         else:
-            steps, context = (
-                [(probe, "all requests timed out")],
-                [(each.cause, "the error") for each in causes[-1:]],
-            )
+            steps = [(probe, "all requests timed out")]
+            context = [(each.cause, "the error") for each in causes[-1:]]
             own = (op for op in history.client if op.node == silence.node)
             context += list_last_answers(history, own, probe.end_ns, _has_any_answer, "answered")
             yield anomaly(

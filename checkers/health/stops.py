@@ -60,11 +60,8 @@ def judge_stops(history: History, excuses: Excuses) -> Iterator[Anomaly | Proof]
     """
     requests = [*list_requests(history)]
     for node in history.header.nodes:
-        own, hung, doubts = (
-            [each for each in requests if each.node == node],
-            list[tuple[Operation, str, int]](),
-            list[str](),
-        )
+        own = [each for each in requests if each.node == node]
+        hung, doubts = list[tuple[Operation, str, int]](), list[str]()
         for step, late in ((each.step, late) for each in own if (late := _read_overdue(each))):
             held = Incident((IncidentKind.SLOW_STOP,), Span(late.asked_ns, late.killed_ns), node, test=step)
             hindered = held._replace(kinds=(IncidentKind.SLOW_STOP, IncidentKind.BLOCKED_STOP))

@@ -66,10 +66,8 @@ class Transactions(Checker):
                 inference.transactions, names, guarantee.level, timed=guarantee.timed
             )
         else:
-            more, unknown = (
-                registers.explain_violations(inference.transactions, selected.impossible, names),
-                selected.unknown,
-            )
+            more = registers.explain_violations(inference.transactions, selected.impossible, names)
+            unknown = selected.unknown
         names |= {f.name for f in more}
         forbidden = levels.forbidden(guarantee.level)
         missing = durability.find_lost_commits(

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import log, prod, sqrt
 from statistics import NormalDist, fmean, median
 
-from sunder.checkers.figures.counts import add_siblings, add_writes
+from sunder.checkers.figures.counts import add_counts
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import Convergence, Outcome, Reported, Spread, Totals, Worse
 from sunder.harness.common.wording import format_seconds
@@ -63,8 +63,8 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Totals:
     return Totals(
         passed=sum(job.verdict is Valid.VALID for job in jobs),
         plain=sum(job.is_plain for job in jobs),
-        writes=add_writes(job.writes for job in jobs),
-        siblings=add_siblings(job.siblings for job in jobs),
+        writes=add_counts(job.writes for job in jobs),
+        siblings=add_counts(job.siblings for job in jobs),
         compared_answers=any(job.compared_answers for job in jobs),
         members=_sum_up_catchups([each for job in jobs for each in job.catchups]),
         convergence=Convergence(len(rounds), median(rounds), max(rounds), never) if rounds else None,

@@ -32,7 +32,7 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from sunder.checkers.figures.counts import SiblingCounts, WriteCounts, add_siblings, add_writes
+from sunder.checkers.figures.counts import SiblingCounts, WriteCounts, add_counts
 from sunder.checkers.figures.measure import count_siblings, count_writes, measure_convergence
 from sunder.checkers.obligations import checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
@@ -243,8 +243,8 @@ class WindowJudge:
         decision = verdicts.conclude(sample, found, error)
         figures = replace(
             measure_convergence(ending, {each.checker: each for each in decision.checks}),
-            writes=add_writes(each.writes for each in self._windows.values()),
-            siblings=add_siblings(each.siblings for each in self._windows.values()),
+            writes=add_counts(each.writes for each in self._windows.values()),
+            siblings=add_counts(each.siblings for each in self._windows.values()),
         )
         return Judged(Judgement.of(decision, figures), self._illustrate(decision.checks))
 
