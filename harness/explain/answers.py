@@ -46,7 +46,7 @@ def find(case: Case) -> Finding:
         heard = [] if earlier is None else [earlier]
     own = (at for at in reversed(heard) if len(heard) == 1 or not case.is_other_work(at))
     exchanged = traffic.add_questions(islice(own, MESSAGES_MAX))
-    return Finding(clues=clues, node=answer.node, at_ns=answer.at_ns, event=origin.answer, events=exchanged)
+    return case.blame(origin.answer, clues, exchanged)
 
 
 def _describe_other_reading(case: Case, read: Operation) -> list[str]:

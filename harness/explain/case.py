@@ -85,6 +85,11 @@ class Case:
     def lines(self) -> list[Line]:
         return list_lines(self.events, self._logged)
 
+    def blame(self, at: int, clues: Sequence[str], others: Iterable[int] = ()) -> Finding:
+        """Returns a finding with the decisive event `at`. `others` are further events to show."""
+        event = self.events[at]
+        return Finding(clues=clues, node=event.node, at_ns=event.at_ns, event=at, events=[*others])
+
     def quote(self, at: int) -> str:
         """Returns the content of an event as a part of a sentence."""
         return f"`{shorten(self.traffic.describe(at), self.keys, self.values, QUOTE_MAX)}`"

@@ -399,7 +399,7 @@ class _Copies:
             f"At {clock(events[at].at_ns)}, {_describe_destruction(events[at])}, but it kept writing to the old file.",
             f"At {clock(write.at_ns)}, it wrote {self._write} there. No later process can open that file.",
         ]
-        return Finding(clues=clues, node=write.node, at_ns=events[at].at_ns, event=at, events=writes)
+        return self._case.blame(at, clues, writes)
 
     def _find_last_destruction(self) -> int | None:
         """Returns the last event that has taken the number of nodes with a copy below the required one."""
@@ -426,16 +426,10 @@ class _Copies:
             clues = [done, *crashes.describe_disk(case, event.node, event.at_ns, event.at_ns)]
             if stage == "written" and (early := self._accuse_acknowledgement()):
                 return replace(early, clues=[*early.clues, *clues], events=[*early.events, at])
-            return Finding(clues=clues, node=event.node, at_ns=event.at_ns, event=at)
+            return case.blame(at, clues)
         restart = crashes.describe_recent_start(case, event.node, at)
         heard = case.traffic.list_heard(event.node, event.at_ns)[-1:] if not restart.clues else []
-        return Finding(
-            clues=[done, *restart.clues],
-            node=event.node,
-            at_ns=event.at_ns,
-            event=at,
-            events=[*heard, *restart.events],
-        )
+        return case.blame(at, [done, *restart.clues], [*heard, *restart.events])
 
     def _accuse_acknowledgement(self) -> Finding | None:
         """Blames the acknowledgement of the write, if too few nodes had synced the write by then. Otherwise returns None.
@@ -467,13 +461,9 @@ class _Copies:
                     f"{node} replied {self._case.quote(reply)} to {own.node} at {clock(events[reply].at_ns)}"
                 )
                 early = f"{replied}, before it had synced {self._write}."
-                return Finding(
-                    clues=[early, *clues], node=node, at_ns=events[reply].at_ns, event=reply, events=[at]
-                )
+                return self._case.blame(reply, [early, *clues], [at])
         heard = traffic.add_questions(traffic.list_heard(own.node, own.at_ns)[-2:])
-        return Finding(
-            clues=clues, node=own.node, at_ns=own.at_ns, event=at, events=[*replies.values(), *heard]
-        )
+        return self._case.blame(at, clues, [*replies.values(), *heard])
 
     def _describe_answer(self, answer: Finding) -> Finding:
         """Adds to the finding where the copies were at the time of the answer, and which nodes had restarted since writing theirs."""

@@ -42,7 +42,7 @@ def find(case: Case) -> Finding:
         *case.traffic.list_heard(node, at_ns)[-INPUTS_MAX:],
     ]
     shown = [*restart.events, *case.traffic.add_questions(heard), *list_stored(case, node, at)]
-    return Finding(clues=[clue, *restart.clues], node=node, at_ns=at_ns, event=at, events=shown)
+    return case.blame(at, [clue, *restart.clues], shown)
 
 
 def list_stored(case: Case, node: str, at: int) -> list[int]:

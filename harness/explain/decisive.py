@@ -77,15 +77,7 @@ def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
     """Analyzes a wrong value: from the recorded steps for the built-in store, and otherwise from the captured bytes."""
     life, mistake = follow_failure(case.run, case.anomaly, case.events, polls)
     if mistake and mistake.event is not None:
-        event, others = case.events[mistake.event], [*mistake.others]
-        return Finding(
-            clues=mistake.clues,
-            node=event.node,
-            at_ns=event.at_ns,
-            event=mistake.event,
-            events=others,
-            life=life,
-        )
+        return replace(case.blame(mistake.event, mistake.clues, mistake.others), life=life)
     if mistake or (life and (life.rows or life.unknown)):
         lacks = [life.unknown] if life and life.unknown else []
         return Finding(clues=mistake.clues if mistake else (), at_ns=case.end_ns, lacks=lacks, life=life)

@@ -173,7 +173,7 @@ def _find_error(case: Case, errors: list[list[Line]]) -> Finding:
     )
     if peers or _ADDRESS.search(line.text) or (at := next(written, None)) is None:
         return Finding(node=case.anomaly.node)
-    return Finding(node=line.node, at_ns=line.at_ns, event=at)
+    return case.blame(at, ())
 
 
 def _group_exchanges(case: Case, start_ns: int, end_ns: int) -> list[list[Exchange]]:

@@ -161,10 +161,9 @@ class Traffic:
 
     def find_question(self, reply: int) -> int | None:
         """Returns the request that a reply answers: the inverse of `find_reply`. Returns None for the later parts of a stream."""
-        route, earlier = (
-            self.events[reply].route,
-            range(reply)[::-1][:SEARCHED_MAX] if self.is_reply(reply) else (),
-        )
+        if not self.is_reply(reply):
+            return None
+        route, earlier = self.events[reply].route, range(reply)[::-1][:SEARCHED_MAX]
         last = next(
             (at for at in earlier if self.events[at].route == route or self._is_reverse(reply, at)), None
         )

@@ -93,7 +93,7 @@ def list_values(record: Record) -> list[int | str]:
 class Lanes:
     """The moments of one key, in order."""
 
-    def __init__(self, history: History, key: Any, events: Sequence[Event], *, is_exact: bool = True) -> None:
+    def __init__(self, history: History, key: Any, events: Sequence[Event], *, is_exact: bool) -> None:
         self.is_exact = is_exact
         """False if the steps come from polls of real nodes, and not from a capture."""
         self.history, self.events = history, events

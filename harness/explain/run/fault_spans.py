@@ -8,7 +8,7 @@ import msgspec
 
 from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect
 from sunder.harness.common.wording import cut, duration, integer, mapping, plain, seconds
-from sunder.harness.explain.run.fault_text import describe_fault, read_fault
+from sunder.harness.explain.run.fault_text import describe_fault, format_signed, read_fault
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, Op
 from sunder.nemeses.fault import (
@@ -354,7 +354,7 @@ def _flat(observed: Mapping[str, Any], above: str = "", *, clocks: bool) -> dict
         path = f"{above}{name.removesuffix('_ns').removesuffix('_us').removesuffix('_ms')}".replace("_", " ")
         amount = integer(value)
         if unit_ns and amount is not None:
-            flat[path] = f"{'+' if amount > 0 else '−'}{duration(abs(amount * unit_ns))}" if amount else "0"
+            flat[path] = format_signed(amount * unit_ns) if amount else "0"
         else:
             flat[path] = "none" if value in ([], (), {}, None) else plain(value, VALUE_MAX)
     return flat

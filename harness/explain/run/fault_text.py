@@ -60,7 +60,7 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
         case faults.Replace(dead=dead, node=node):
             return {dead: f"replaced by {node}", node: f"replaces {dead}"}, f"replace {dead} by {node}"
         case faults.Skew():
-            words = {n: _format_signed(ns) for n, ns in fault.offsets_ns.items() if ns}
+            words = {n: format_signed(ns) for n, ns in fault.offsets_ns.items() if ns}
             return {n: f"{fault.effect} {word}" for n, word in words.items()}, _join_nodes(name, words)
         case faults.Drift():
             words = {n: f"{ppm:+,} ppm" for n, ppm in fault.rates_ppm.items() if ppm}
@@ -86,7 +86,7 @@ def describe_fault(fault: faults.Action, nodes: Sequence[str]) -> tuple[dict[str
             return effects, " ".join((name, *hit)) + _parameters(fault)
 
 
-def _format_signed(ns: int) -> str:
+def format_signed(ns: int) -> str:
     return f"{'+' if ns >= 0 else '−'}{duration(abs(ns))}"
 
 
