@@ -71,7 +71,7 @@ def page(rows: Sequence[Row], folder: Path, command: str) -> str:
         ),
         {},
         styles=("base.css", "page.css", "picture.css", "compare.css"),
-        scripts=("copy.js",),
+        scripts=("copy.js", "common.js"),
     )
 
 

@@ -34,10 +34,10 @@ from sunder.harness.results.report.parts import (
     document,
     facts,
     format_message,
-    icon,
     labelled,
     titled_section,
     top_bar,
+    verdict_section,
 )
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
@@ -159,17 +159,15 @@ def _verdict(result: Result, worst: Anomaly | None, subject: str) -> Markup:
         checker, headline = worst.checker, _short(worst)
         claims = (each.claim for each in result.obligations if each.name == worst.obligation)
         claim = next(claims, find_checker(checker).claim)
-    by = join(*(el("span", each, class_="by") for each in (checker, subject) if each))
-    return el(
-        "section",
-        el("div", icon(result.verdict), result.verdict.replace("-", " "), by, class_="word"),
+    return verdict_section(
+        result.verdict,
+        result.verdict.replace("-", " "),
+        (checker, subject),
         el("h1", format_message(_capital(headline)) or "No reason was given"),
         el("p", el("b", f"{sabotage}."), class_="notice") if sabotage else None,
         el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
         facts(data) if (data := describe_figures(result.figures)) else None,
         None if worst else _list_facts(each for each in list_main(result) if each[0] != DATA),
-        id="verdict",
-        class_=f"verdict tone-{result.verdict}",
     )
 
 

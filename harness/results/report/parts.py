@@ -89,12 +89,17 @@ def table(
         return el("div", content, class_="scroll", tabindex=0, role="region", aria_label="Table")
 
     rest = listed[most:] if most is not None else []
-    return join(part(listed[:most]), more(len(rest), part(rest)) if rest else None)
+    return join(part(listed[:most]), more(len(rest), part(rest)))
+
+
+def folded(title: str, *content: Content) -> Markup:
+    """Returns content that is hidden until the reader opens it."""
+    return el("details", el("summary", title), *content, class_="more")
 
 
 def more(number: int, *rest: Content) -> Markup:
     """Returns the last `number` entries of a long list, which are hidden until the reader opens them."""
-    return el("details", el("summary", f"{number:,} more"), *rest, class_="more") if number else Markup()
+    return folded(f"{number:,} more", *rest) if number else Markup()
 
 
 def folded_list(items: Sequence[Markup], most: int, kind: str | None = None) -> Markup:
@@ -127,14 +132,14 @@ def labelled(rows: Iterable[tuple[str, Content]]) -> Markup:
 
 
 def picture(
-    width: float, height: float, title: str, *content: Content, kind: str = "", has_links: bool = False
+    width: float, height: float, title: str, *content: Content, kind: str, has_links: bool = False
 ) -> Markup:
     """Returns a diagram. `title` describes it in words. Screen readers do not look for links in a mere image."""
     return el(
         "svg",
         el("title", title),
         *content,
-        class_=f"picture {kind}".rstrip(),
+        class_=f"picture {kind}",
         viewBox=f"0 0 {width:.0f} {height:.0f}",
         width=f"{width:.0f}",
         height=f"{height:.0f}",
@@ -147,6 +152,13 @@ def top_bar(verdict: str, title: str, sections: Iterable[str]) -> Markup:
     brand = el("a", icon(verdict), "sunder", class_=f"brand tone-{verdict}", href="#verdict")
     links = el("nav", *(el("a", name, href=f"#{name.lower()}") for name in sections), aria_label="Sections")
     return el("header", brand, el("span", title, class_="run"), links, class_="bar-top")
+
+
+def verdict_section(verdict: str, word: str, about: Iterable[str], *content: Content) -> Markup:
+    """Returns the first section of a page. It begins with the verdict as a `word`, and what the verdict is `about`."""
+    by = (el("span", each, class_="by") for each in about if each)
+    first = el("div", icon(verdict), word, *by, class_="word")
+    return el("section", first, *content, id="verdict", class_=f"verdict tone-{verdict}")
 
 
 def command_box(command: str, purpose: str = "") -> Markup:

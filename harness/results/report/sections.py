@@ -25,6 +25,7 @@ from sunder.harness.results.report.charts import cycle_diagram, witness_diagram
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
     all_printable,
+    folded,
     format_message,
     heading,
     icon,
@@ -138,8 +139,8 @@ def _trace(lines: Sequence[str]) -> Markup:
     """Folds the middle of a stack trace, because some languages name the error first, and others last."""
     head, rest = lines[:TRACE_END_LINES], lines[TRACE_END_LINES:]
     middle, tail = rest[:-TRACE_END_LINES], rest[-TRACE_END_LINES:]
-    first, folded, last = (el("pre", "\n".join(each)) for each in (head, middle, tail))
-    return el("div", first, more(len(middle), folded), last, class_="trace")
+    first, hidden, last = (el("pre", "\n".join(each)) for each in (head, middle, tail))
+    return el("div", first, more(len(middle), hidden), last, class_="trace")
 
 
 def _calls(rows: Sequence[Sequence[str]]) -> Markup:
@@ -158,11 +159,8 @@ def _calls(rows: Sequence[Sequence[str]]) -> Markup:
         lines.append(el("li", el("span", part, class_="hint"), el("span", call, class_="what"), said))
     wrong = next((at for at, line in enumerate(lines) if "<mark>" in line), 0)
     start = max(0, wrong - CALLS_BEFORE)
-    earlier = el("summary", count(start, "earlier call")), el("ol", *lines[:start], class_="story calls")
-    return join(
-        el("details", *earlier, class_="more") if start else None,
-        el("ol", *lines[start:], class_="story calls"),
-    )
+    earlier, later = (el("ol", *each, class_="story calls") for each in (lines[:start], lines[start:]))
+    return join(folded(count(start, "earlier call"), earlier) if start else None, later)
 
 
 def _legend(anomaly: Anomaly) -> Markup:
@@ -215,11 +213,7 @@ def logs_before(lines: Sequence[Line], at_ns: int) -> Markup:
     near = [
         _log_line(each.at_ns, each.node, log_lines.flatten(each.text)) for each in lines[:end][-LOGS_NEAR:]
     ]
-    return (
-        el("details", el("summary", "The logs at that time"), _log_list(near), class_="more")
-        if near
-        else Markup()
-    )
+    return folded("The logs at that time", _log_list(near)) if near else Markup()
 
 
 def _untimed(logs: Logs) -> list[Markup]:
@@ -242,11 +236,8 @@ def _meanwhile(logs: Logs, operations: Sequence[Operation], orchestrator: str) -
         ):
             shown.setdefault((line.node, log_lines.message(line.text)), line.at_ns)
     lines = [_log_line(at_ns, node, text) for (node, text), at_ns in shown.items()][:MEANWHILE_MAX]
-    return (
-        [heading(f"What {orchestrator} did meanwhile", "repeated messages appear once"), _log_list(lines)]
-        if lines
-        else []
-    )
+    title = heading(f"What {orchestrator} did meanwhile", "repeated messages appear once")
+    return [title, _log_list(lines)] if lines else []
 
 
 def _log_list(lines: Iterable[Markup]) -> Markup:
@@ -313,13 +304,14 @@ def swatch(family: str) -> Markup:
 
 
 def _fault_fact(fault: FaultSpan, name: str, value: str, why: str) -> Markup:
-    shown: Content = value
-    if name == "Verified":
-        verdict = "invalid" if fault.error else "valid" if fault.verified else "unknown"
-        shown = el("span", icon(verdict), el("span", value), class_=f"state tone-{verdict}")
-    return join(
-        shown, el("span", why, class_="under" if name == "Verified" else "under short") if why else None
-    )
+    if name != "Verified":
+        return join(value, why and el("span", why, class_="under short"))
+    tone = "invalid" if fault.error else "valid" if fault.verified else "unknown"
+    return join(_state(tone, value), why and el("span", why, class_="under"))
+
+
+def _state(tone: str, words: str) -> Markup:
+    return el("span", icon(tone), el("span", words), class_=f"state tone-{tone}")
 
 
 TONES = {Status.BROKEN: "invalid", Status.OPEN: "unknown", Status.WAIVED: "measured", Status.MET: "valid"}
@@ -339,12 +331,7 @@ def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Mark
     rows = (
         {
             "Obligation": el("code", each.name),
-            "Status": el(
-                "span",
-                icon(TONES[each.status]),
-                el("span", str(each.status)),
-                class_=f"state tone-{TONES[each.status]}",
-            ),
+            "Status": _state(TONES[each.status], str(each.status)),
             "What must be true": el("span", each.claim, class_="hint"),
             "Evidence": format_message(cut(each.text, LOG_TEXT_MAX)),
             "Covers": el("span", cut(str(each.scope or ""), LOG_TEXT_MAX), class_="hint"),
@@ -352,8 +339,9 @@ def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Mark
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))
     )
     shown = table(rows, most=FAULTS_SHOWN, row_heads=True)
-    folded = el("details", el("summary", count(len(found), "obligation")), shown, class_="more")
-    return titled_section("Obligations", lead, folded if is_folded else shown)
+    if is_folded:
+        shown = folded(count(len(found), "obligation"), shown)
+    return titled_section("Obligations", lead, shown)
 
 
 def excused(verdicts: Sequence[Verdict]) -> Markup:
@@ -374,12 +362,8 @@ def excused(verdicts: Sequence[Verdict]) -> Markup:
 
 def evidence(verdicts: Sequence[Verdict]) -> Markup:
     """Shows what each checker has measured."""
-    folded = [
-        el("details", el("summary", v.checker), _render_yaml(v.evidence), class_="more")
-        for v in verdicts
-        if v.evidence
-    ]
-    return titled_section("Evidence", "The raw figures of each checker.", *folded) if folded else Markup()
+    parts = [folded(v.checker, _render_yaml(v.evidence)) for v in verdicts if v.evidence]
+    return titled_section("Evidence", "The raw figures of each checker.", *parts) if parts else Markup()
 
 
 def _render_yaml(value: Mapping[str, Any]) -> Markup:
@@ -400,12 +384,10 @@ OF_THE_STORE = ("spares", "creeping_rot", "unrestricted", "planted_bug")
 def setup(header: Header, environment: Mapping[str, Any]) -> Markup:
     """Shows the settings of the run, the guarantees of the tested system, and the environment."""
     about = {**msgspec.to_builtins(header), "environment": environment}
-    if (
-        header.system != BUILT_IN
-    ):  # these settings are for the built-in store, so leave them out unless they are used
+    # These settings are for the built-in store, so leave them out unless they are used.
+    if header.system != BUILT_IN:
         for part in ("config", "environment"):
             about[part] = {k: v for k, v in about.get(part, {}).items() if v or k not in OF_THE_STORE}
     lead = "The raw settings of the run. `sunder docs commands` explains those that you can change."
     raw = _render_yaml({name: value for name, value in about.items() if value})
-    folded = el("details", el("summary", "Guarantees, settings and environment"), raw, class_="more")
-    return titled_section("Setup", format_message(lead), folded)
+    return titled_section("Setup", format_message(lead), folded("Guarantees, settings and environment", raw))

@@ -94,10 +94,6 @@ def _list_facts(facts: Sequence[str]) -> Markup:
 
 
 def _tell(found: Explanation, legend: str) -> Markup:
-    return join(heading("In order of time", ""), el("p", format_message(legend), class_="hint"), _draw(found))
-
-
-def _draw(found: Explanation) -> Markup:
     names = {name for row in found.story for name in (row.node, row.target)} - {"", CLIENTS}
     lifelines = {
         name: LIFELINE_WIDTH * i + LIFELINE_WIDTH // 2
@@ -108,7 +104,8 @@ def _draw(found: Explanation) -> Markup:
         "div", el("time"), el("svg", *titles, width=LIFELINE_WIDTH * len(lifelines)), class_="step head"
     )
     drawn = (_draw_row(row, lifelines, _mark(row.text, found)) for row in found.story)
-    return el("div", head, *drawn, class_="sequence")
+    hint = el("p", format_message(legend), class_="hint")
+    return join(heading("In order of time", ""), hint, el("div", head, *drawn, class_="sequence"))
 
 
 def _draw_row(row: Row, lifelines: dict[str, int], text: list[Content]) -> Markup:

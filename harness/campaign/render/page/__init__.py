@@ -17,7 +17,7 @@ from sunder.harness.campaign.render.page.links import file_of, format_time
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.results.report import glossary, lists
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import document, titled_section, top_bar
+from sunder.harness.results.report.parts import document, titled_section, top_bar, verdict_section
 
 __all__ = ["file_of", "read_witness", "render", "render_preparing"]
 
@@ -54,7 +54,7 @@ def render_preparing(folder: Path, at: datetime) -> str:
         f"A campaign began at {format_time(at)}. It is still preparing, or has stopped before its first job."
     )
     link = el("a", f"campaign {last}", href=file_of(last)) if last else None
-    verdict = headline.make_section(
+    verdict = verdict_section(
         Valid.UNKNOWN,
         "no verdict",
         [],

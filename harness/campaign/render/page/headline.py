@@ -16,8 +16,8 @@ from sunder.harness.campaign.render.page.links import file_of, format_time, name
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
 from sunder.harness.common.wording import capitalize, join_items
 from sunder.harness.results import run_folder
-from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import command_box, format_message, icon, labelled
+from sunder.harness.results.report.markup import Markup, el, join
+from sunder.harness.results.report.parts import command_box, format_message, labelled, verdict_section
 from sunder.history.plural import count
 
 RESUME = "run the same command with `--resume`"
@@ -38,7 +38,7 @@ def render(s: Summary, progress: str) -> Markup:
         "Self-test": self_test.summarize(s),
         "Not proved": _list_other_gaps(s),
     }
-    return make_section(
+    return verdict_section(
         s.verdict,
         "no verdict" if s.started.state in NOT_ENDED and not s.red else s.verdict.replace("-", " "),
         about,
@@ -47,12 +47,6 @@ def render(s: Summary, progress: str) -> Markup:
         labelled(rows.items()),
         el("div", el("p", el("b", "Next: "), said), command and command_box(command), id="next"),
     )
-
-
-def make_section(verdict: Valid, word: str, about: Sequence[str], *content: Content) -> Markup:
-    by = (el("span", each, class_="by") for each in about if each)
-    first = el("div", icon(verdict), word, *by, class_="word")
-    return el("section", first, *content, id="verdict", class_=f"verdict tone-{verdict}")
 
 
 def _say_unfinished(s: Summary, progress: str) -> Markup | None:

@@ -5,13 +5,9 @@ const PATH_CHARACTERS_MAX = 60;
 for (const command of document.querySelectorAll(".command code")) {
   // Browsers would also wrap after each hyphen of an option.
   const parts = command.textContent.split(/([^\s,]+,?)/);
-  const wrap = (word) => Object.assign(document.createElement("span"), { textContent: word });
+  const wrap = (word) => node("span", {}, word);
   // Only the style hides the start of a long path. So the button and a selection still copy all of it.
-  const clip = (word) => {
-    const path = Object.assign(document.createElement("span"), { className: "long-path", title: word });
-    path.append(Object.assign(document.createElement("bdi"), { dir: "ltr", textContent: word }));
-    return path;
-  };
+  const clip = (word) => node("span", { class: "long-path", title: word }, node("bdi", { dir: "ltr" }, word));
   const isLongPath = (word) => word.length > PATH_CHARACTERS_MAX && /^[^-=][^=]*\/[^=]*$/.test(word);
   command.replaceChildren(...parts.map((part, at) => (at % 2 ? (isLongPath(part) ? clip : wrap)(part) : part)));
 }
