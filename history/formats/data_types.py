@@ -40,6 +40,9 @@ class DataType(msgspec.Struct, frozen=True):
     key: Scalar = None
     """The key of all operations, if the file contains no keys."""
 
+    def with_parameters(self, **parameters: Any) -> DataType:
+        return msgspec.structs.replace(self, parameters=self.parameters | parameters)
+
 
 def key_of(value: Any) -> Scalar:
     """Converts a key. Simple words are not changed. The keys 7 and "7" become equal. This does no harm, because no

@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from fractions import Fraction
+from itertools import chain
 from typing import Any, NoReturn, cast
 
 from sunder.history import limits
@@ -337,11 +338,9 @@ def text_of(value: Any) -> str:  # noqa: PLR0912  one case for each type
         case Tagged():
             return f"#{value.tag} {text_of(value.value)}"
         case dict():
-            return _join_items(
-                "{", (each for pair in cast("dict[Any, Any]", value).items() for each in pair), "}"
-            )
+            return _join_items("{", chain.from_iterable(cast("dict[Any, Any]", value).items()), "}")
         case Pairs():
-            return _join_items("{", (each for pair in value for each in pair), "}")
+            return _join_items("{", chain.from_iterable(value), "}")
         case Set() | set() | frozenset():
             return _join_items("#{", cast("Iterable[Any]", value), "}")
         case List():

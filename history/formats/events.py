@@ -21,8 +21,6 @@ INT64_MAX = 2**63 - 1
 class Events:
     """Stores events as columns. `more` holds the rare fields of an event: such as `key`, `error` and `node`."""
 
-    __slots__ = ("clients", "dropped", "f", "line", "more", "process", "time", "timed", "type", "value")
-
     def __init__(self, line: Callable[[int], int]) -> None:
         """`line` converts the position of an event to its line number, which starts at 1."""
         self.timed = True

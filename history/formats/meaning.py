@@ -144,7 +144,7 @@ def interpret(events: Events, format: Format, options: FormatOptions) -> Reading
     The model and the initial values are taken from the events unless `options` has them. Raises Malformed if an event is
     invalid or an option does not fit.
     """
-    model, initial, dropped = options.model, options.initial, events.dropped
+    model, initial = options.model, options.initial
     events = _normalise(events, format, options)
     if not events.timed:
         format = msgspec.structs.replace(format, timed=False)
@@ -171,18 +171,17 @@ def interpret(events: Events, format: Format, options: FormatOptions) -> Reading
         )
     if model in ("", "bank-overdraft"):
         chosen = _weaken_guess(chosen, events)
-    chosen = _with_versions(chosen, events, dropped)
+    chosen = _with_versions(chosen, events)
     answers = Answers(nil_is_failure=chosen.checker == "counter" and format.nil_reads == "anything")
     ops = translate(events, chosen, answers, keyed=is_keyed(events, chosen, has_pairs=has_pairs))
     strange = next((f"an answer was not judged: {problem}" for problem in answers.odd.values()), "")
-    dropped |= answers.dropped
 
     def read_as(data_type: DataType) -> Reading:
         reading = _add_guarantee(data_type, format, ops, initial=initial)
         doubt = answers.misfit or reading.doubt or strange
         is_guessed = not model and initial is UNSET
         return msgspec.structs.replace(
-            reading, doubt=doubt, is_guessed=is_guessed, dropped=frozenset(dropped)
+            reading, doubt=doubt, is_guessed=is_guessed, dropped=frozenset(events.dropped)
         )
 
     found = read_as(chosen)
@@ -192,9 +191,7 @@ def interpret(events: Events, format: Format, options: FormatOptions) -> Reading
         every = read_as(DATA_TYPES["counter"])
         return every if format.syntax == "json" else every.with_ambiguity(Ambiguity(found, COUNTER_UNCLEAR))
     if name == "set-full" and not model and "add" in events.f:
-        unordered = msgspec.structs.replace(
-            chosen, parameters={**chosen.parameters, "consistency": "eventual"}
-        )
+        unordered = chosen.with_parameters(consistency="eventual")
         return found.with_ambiguity(Ambiguity(read_as(unordered), SET_UNCLEAR))
     if name == "register" and several:
         other = interpret(several, format, FormatOptions(model="txn", initial=initial))
@@ -252,8 +249,8 @@ def _require_operations(events: Events, chosen: DataType) -> None:
         )
 
 
-def _with_versions(chosen: DataType, events: Events, dropped: set[str]) -> DataType:
-    """Returns a model that also judges the versions in the answers. Adds the versions that it cannot judge to `dropped`."""
+def _with_versions(chosen: DataType, events: Events) -> DataType:
+    """Returns a model that also judges the versions in the answers. Adds the versions that it cannot judge to `events.dropped`."""
     names = {name for more in events.more.values() for name in more.get("versions", ())}
     # A delete may reset the version of its key.
     if names and chosen.checker == "linearizability" and chosen.operations and "delete" not in events.f:
@@ -263,9 +260,8 @@ def _with_versions(chosen: DataType, events: Events, dropped: set[str]) -> DataT
             if judged in more.get("versions", ()):
                 more["version"] = more["versions"][judged]
         # A revision may count the writes to all keys, so a read may return a revision that no write of its key has.
-        versions = "exact" if judged.lower().endswith("version") else "rising"
-        chosen = msgspec.structs.replace(chosen, parameters={**chosen.parameters, "versions": versions})
-    dropped.update(map(field, names))
+        chosen = chosen.with_parameters(versions="exact" if judged.lower().endswith("version") else "rising")
+    events.dropped.update(map(field, names))
     return chosen
 
 
@@ -275,13 +271,10 @@ def _weaken_guess(chosen: DataType, events: Events) -> DataType:
     Counters become `eventual`, because many counters guarantee no order of their reads. A bank without transfers becomes
     `eventual` too, because the transfers may be missing from the history.
     """
-    weaker = {"counter": "eventual", "bank": "ordered-sequential"}
-    if chosen.checker == "bank" and "transfer" not in events.list_names():
-        weaker["bank"] = "eventual"
-    if chosen.checker not in weaker or "consistency" not in chosen.parameters:
-        return chosen
-    parameters = {**chosen.parameters, "consistency": weaker[chosen.checker]}
-    return msgspec.structs.replace(chosen, parameters=parameters)
+    lacks_transfers = chosen.checker == "bank" and "transfer" not in events.list_names()
+    if (chosen.checker == "counter" or lacks_transfers) and "consistency" in chosen.parameters:
+        return chosen.with_parameters(consistency="eventual")
+    return chosen
 
 
 def _add_guarantee(chosen: DataType, format: Format, ops: list[Op], *, initial: Any) -> Reading:
@@ -421,8 +414,6 @@ class Answers:
         self._nil_is_failure = nil_is_failure
         self.odd: dict[str, str] = {}
         """Maps each operation to its first strange answer."""
-        self.dropped: set[str] = set()
-        """Describes the answers that the model has no place for."""
         self.misfit = ""
         """Describes the first answer that does not fit its request."""
         self._fitting: set[str] = set()
@@ -451,11 +442,11 @@ class Answers:
         if more.get("parts") == [(None, "true")] and done.f in REFUSABLE:
             del more["parts"]  # the type of the completion says the same
         if not misfit:
-            self.dropped.update(accounting.list_unjudged(events.f[row], more, asked, done))
+            events.dropped.update(accounting.list_unjudged(events.f[row], more, asked, done))
             return done
         if not self.misfit:  # finding a line takes long
             self.misfit = f"the answer in line {events.line(row)} does not fit its request: {misfit}"
-            self.dropped.add(self.misfit)
+            events.dropped.add(self.misfit)
         # A write that the answer does not confirm may have happened.
         is_confirmed = done.f == "txn" and all(step[0] == "r" or step in done.value for step in asked.value)
         return done if is_confirmed else msgspec.structs.replace(done, type="info", value=None)

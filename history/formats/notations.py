@@ -159,9 +159,7 @@ def _accept_empty_dequeues(events: Events, clients: list[int]) -> None:
     for row in clients:
         if events.f[row] != "dequeue" or events.type[row] == "invoke":
             continue
-        error = events.more.get(row, {}).get("error")
-        if isinstance(error, list):
-            error = next(iter(cast("list[Any]", error)), None)
+        error = next(iter(as_list(events.more.get(row, {}).get("error"))), None)
         if _EMPTY.fullmatch(said := str(events.value[row])) and said not in sent:
             events.type[row], events.value[row] = "ok", None
             events.more.get(row, {}).pop("parts", None)
@@ -464,6 +462,7 @@ def _log(events: Events) -> Events:
     """
     rows: list[int] = []
     found = Events(lambda row: events.line(rows[row]))
+    found.dropped = events.dropped
     asked: dict[Any, list[list[Any]]] = {}
     begun: dict[Any, int] = {}
     for row, process in enumerate(events.process):

@@ -33,24 +33,20 @@ def as_transactions(events: Events) -> tuple[Events | None, bool]:
     if not maps or any(isinstance(value, list) for each in maps for value in each.values()):
         return None, False
     every = [key for each in maps for key in each]
-    found = Events(events.line)
+    found = events.pick(range(len(events)))
     asked: dict[int | str, dict[Any, Any]] = {}
-    for row, process in enumerate(events.process):
-        f: str = events.f[row]
-        value: Any = events.value[row]
-        more = events.more.get(row, {})
-        if process != "nemesis":
-            reads = _reads(events, row)
-            if events.type[row] == "invoke":
-                asked[process] = dict.fromkeys(every if value is None else value) if reads else value
-            steps = asked.get(process, {})
-            if reads and events.type[row] == "ok":
-                steps = {**steps, **value} if value is not None else {}  # an answer of nil shows nothing
-                more = more if steps else more | {"misfit": ""}
-            if value is not False:  # `false` is the answer to a refused write
-                value = [["r" if reads else "w", key, each] for key, each in steps.items()]
-            f = "txn"
-        found.append(process, events.type[row], f, value, events.time[row], **more)
+    for row in events.clients:
+        process, value, reads = events.process[row], events.value[row], _reads(events, row)
+        if events.type[row] == "invoke":
+            asked[process] = dict.fromkeys(every if value is None else value) if reads else value
+        steps = asked.get(process, {})
+        if reads and events.type[row] == "ok":
+            steps = {**steps, **value} if value is not None else {}  # an answer of nil shows nothing
+            if not steps:
+                found.more.setdefault(row, {})["misfit"] = ""
+        if value is not False:  # `false` is the answer to a refused write
+            found.value[row] = [["r" if reads else "w", key, each] for key, each in steps.items()]
+        found.f[row] = "txn"
     return found, certain
 
 
