@@ -11,7 +11,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 from itertools import pairwise
 from math import ceil, inf
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -144,21 +144,11 @@ def _completion(o: Operation) -> tuple[float, int]:
 
     A fault counts as completed as soon as it takes effect, although its evidence is recorded later.
     """
-    injected_ns = get_injected_ns(o) if not o.invoke.meta.get("heal") else None
-    if injected_ns is not None:
-        return injected_ns, o.index
-    return (o.complete.time, o.complete.index) if o.complete is not None else (inf, 0)
-
-
-def get_injected_ns(fault: Operation) -> int | None:
-    """Returns the time at which a fault took effect, or at which a heal was verified.
-
-    Returns None if the evidence does not contain this time.
-    """
-    evidence: Any = fault.complete.value if fault.complete is not None and fault.type == "ok" else None
-    if fault.process != NEMESIS or not isinstance(evidence, dict):
-        return None
-    when = cast("dict[str, Any]", evidence).get(
-        "verified_ns" if fault.invoke.meta.get("heal") else "injected_ns"
-    )
-    return when if isinstance(when, int) else None
+    if o.complete is None:
+        return inf, 0
+    is_fault = o.process == NEMESIS and o.type == "ok" and not o.invoke.meta.get("heal")
+    match o.complete.value:
+        case {"injected_ns": int(at_ns)} if is_fault:
+            return at_ns, o.index
+        case _:
+            return o.complete.time, o.complete.index

@@ -42,15 +42,6 @@ def rolling_restart(
     return _in_turn(pairs, down_ns, up_ns)
 
 
-def crash_loop(nodes: tuple[str, ...], times: int, down_ns: int, up_ns: int) -> list[TimedFault]:
-    """Kills the nodes several times. They start again after `down_ns`, and are killed again `up_ns` later.
-
-    >>> [(s.time, type(s.fault).__name__) for s in crash_loop(("a",), 2, 3, 1)]
-    [(0, 'Kill'), (3, 'Restart'), (4, 'Kill'), (7, 'Restart')]
-    """
-    return _in_turn([(Kill(nodes), Restart(nodes))] * times, down_ns, up_ns)
-
-
 def crash_in_stages(
     first: Crash | type[Pause],
     crash: Crash,
@@ -108,5 +99,6 @@ def random_series(
         return rolling_restart(shuffle_items(nodes, draw, "stop-order", number), hold_ns // 4, hold_ns // 8)
     if family == "kill" and draw("kill-loop", number) % 4 == 0:
         times = between(*LOOP, draw, "kill-times", number)
-        return crash_loop(some(nodes, draw, "kill", number, all_too=True), times, hold_ns // 6, hold_ns // 3)
+        hit = some(nodes, draw, "kill", number, all_too=True)
+        return _in_turn([(Kill(hit), Restart(hit))] * times, hold_ns // 6, hold_ns // 3)
     return []
