@@ -70,10 +70,5 @@ def quote_body(value: Value | bytes) -> str:
     return repr(raw[:RAW_BYTES_MAX]).removeprefix("b") + rest
 
 
-def ids(values: Iterable[Value]) -> list[Any]:
-    """The ids of stored values, in order."""
-    return [*map(id_of, values)]
-
-
 def _as_bytes(value: Value | bytes) -> bytes:
     return value if isinstance(value, bytes) else str(value).encode("utf-8", "surrogateescape")

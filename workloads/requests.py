@@ -52,7 +52,7 @@ async def get(connection: Connection, op: Op, n: int) -> tuple[Op, Read]:
         siblings = await connection.get(op.key, r=r, pr=pr)
     except (Definite, Indefinite) as problem:
         return op.complete_as("fail", error=problem), Read()
-    read = Read(siblings, tuple(body.ids(siblings.values)))
+    read = Read(siblings, tuple(map(body.id_of, siblings.values)))
     return op.complete_as("ok", list(read.ids), **marks(siblings)).through(connection.node), read
 
 
@@ -74,7 +74,7 @@ async def write(
         return op.complete_as("fail", op.value, error=problem), Read()
     except Indefinite as problem:
         return op.complete_as("info", op.value, error=problem), Read()
-    read = Read(siblings, tuple(body.ids(siblings.values)))
+    read = Read(siblings, tuple(map(body.id_of, siblings.values)))
     returned = {"returned": list(read.ids)} if siblings.shown else {}
     return op.complete_as("ok", op.value, **returned, **marks(siblings)).through(connection.node), read
 

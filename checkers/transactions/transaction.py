@@ -39,7 +39,10 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def brief(self) -> str:
-        return f"read {self.key} = {_end(self.value)}" if self.f == "r" and self.known else str(self)
+        """Describes the step, but shows only the end of a long list that it has read."""
+        if self.f == "r" and type(self.value) is tuple and len(read := cast("Any", self).value) > SHOWN_MAX:
+            return f"read {self.key} = [..., {', '.join(map(str, read[-SHOWN_MAX:]))}]"
+        return str(self)
 
     @property
     def past(self) -> str:
@@ -52,13 +55,6 @@ def value_or_nothing(value: Any) -> str:
     if isinstance(value, tuple):
         return str(list(cast("tuple[Any, ...]", value)))
     return "nothing" if value is None else str(value)
-
-
-def _end(value: Any) -> str:
-    """Shows a value, but only the end of a long list."""
-    if not isinstance(value, tuple) or len(cast("tuple[Any, ...]", value)) <= SHOWN_MAX:
-        return value_or_nothing(value)
-    return f"[..., {', '.join(map(str, cast('tuple[Any, ...]', value)[-SHOWN_MAX:]))}]"
 
 
 class Transaction(msgspec.Struct, frozen=True, gc=False):

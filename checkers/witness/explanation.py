@@ -210,6 +210,15 @@ def _shared_keys(operations: Iterable[Operation]) -> set[Any]:
     return {key for key, count in uses.items() if count > 1}
 
 
+def index_writes(operations: Iterable[Operation]) -> dict[Any, dict[Any, list[Operation]]]:
+    """Returns the writes among these operations, by key and value."""
+    writes: dict[Any, dict[Any, list[Operation]]] = {}
+    for op in operations:
+        if (value := get_written_value(op)) is not None and isinstance(value, Hashable):
+            writes.setdefault(op.key, {}).setdefault(value, []).append(op)
+    return writes
+
+
 def select_shown(anomaly: Anomaly, witness: Iterable[Operation]) -> list[Operation]:
     """Leaves out the faults that are only context, and not part of the proof.
 
@@ -236,11 +245,7 @@ class WitnessText:
             find_primaries(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
         )
         """The primary replicas of the anomaly's key at the end of the run, if they are known."""
-        self._mine: dict[Any, set[Any]] = {}
-        for op in self.operations:
-            value = get_written_value(op)
-            if value is not None and isinstance(value, Hashable):
-                self._mine.setdefault(op.key, set()).add(value)
+        self._mine = index_writes(self.operations)
 
     def ids(self, key: Any, values: Iterable[Any]) -> str:
         """Lists the ids that matter for the witness, and says how many other ids there are."""
@@ -251,7 +256,7 @@ class WitnessText:
             return ids(values)
 
     def _name_values(self, key: Any, values: list[Any]) -> str:
-        mine: set[Any] = self._mine.get(key, set())
+        mine = self._mine.get(key, {})
         named: list[str] = []
         others: list[str] = []
         for v in values:

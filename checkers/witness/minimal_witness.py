@@ -11,11 +11,10 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
-from sunder.checkers.witness.explanation import EDGE_MEANING
+from sunder.checkers.witness.explanation import EDGE_MEANING, index_writes
 from sunder.checkers.witness.subhistory import Cut, Source, TooLargeToCut
 from sunder.history.history import NEVER, History, Operation, TooLarge
 from sunder.history.op import NEMESIS, PROBE
-from sunder.timeline.operations import get_written_value
 
 LINES_MAX = 100_000
 """The maximum number of events to judge while minimising the witnesses of one verdict. After that, the remaining
@@ -128,10 +127,6 @@ def _unproven(anomaly: Anomaly, reason: str) -> Anomaly:
     return msgspec.structs.replace(anomaly, unproven=reason)
 
 
-Shown = tuple[Any, list[Any]]
-"""A key, and the ids that an operation showed for this key, in order."""
-
-
 def relations(source: Source, operations: Iterable[Operation], *, missed: bool = False) -> list[Edge]:
     """Returns all relations between these operations. With `missed`, also returns edges from writes to the reads and
     observations that miss them."""
@@ -147,8 +142,8 @@ def relations(source: Source, operations: Iterable[Operation], *, missed: bool =
     return sorted(dict.fromkeys(edges), key=lambda e: (e.destination, e.source, names.index(e.name)))
 
 
-def list_shown_values(op: Operation) -> Iterator[Shown]:
-    """Yields each key that the operation's answer shows, together with the ids of its values."""
+def list_shown_values(op: Operation) -> Iterator[tuple[Any, list[Any]]]:
+    """Yields each key that the operation's answer shows, together with the ids of its values, in order."""
     done = op.complete
     if done is None or done.type != "ok":
         return
@@ -177,11 +172,7 @@ class _ValueEdges:
     def __init__(self, source: Source, ops: Sequence[Operation]) -> None:
         self._source = source
         self._ops = ops
-        self._writes: dict[Any, dict[Any, list[Operation]]] = {}
-        for op in ops:
-            value = get_written_value(op)
-            if value is not None and isinstance(value, Hashable):
-                self._writes.setdefault(op.key, {}).setdefault(value, []).append(op)
+        self._writes = index_writes(ops)
 
     def link_superseded(self) -> Iterator[Edge]:
         """Yields edges from each write to the writes that it replaced, and from each remove to the add of its item."""

@@ -96,7 +96,7 @@ class ReplicaReader:
                 self.errors[node] = str(problem)
             else:
                 self.errors.pop(node, None)
-                return Copy(tuple(sorted(body.ids(stored.values), key=str)), stored.truncated)
+                return Copy(tuple(sorted(map(body.id_of, stored.values), key=str)), stored.truncated)
         return None
 
     def _connect(self, node: str) -> DriverConnection:
