@@ -18,6 +18,7 @@ HANGS = 1_000_000
 FLIPS_MAX = 100_000
 RANDOM_FLIPS_MAX = 4
 CREEP_FLIPS = 2_000
+"""So many flips damage most of the data on a disk."""
 
 
 class MendDisk(OfNodes, frozen=True, tag="mend-disk"):
@@ -126,16 +127,6 @@ DiskFault = (
 
 def _one(nodes: tuple[str, ...], draw: Draw, what: str, number: int) -> tuple[str, ...]:
     return shuffle_items(nodes, draw, what, number)[:1]
-
-
-def snapshot(fault: Rollback, interval_ns: int, draw: Draw, number: int) -> tuple[Snapshot, int]:
-    """Returns the Snapshot for a rollback, and the time from the snapshot to the rollback in nanoseconds."""
-    return Snapshot(fault.nodes), between(interval_ns // 2, 2 * interval_ns, draw, "snapshot-age", number)
-
-
-def creep(node: str) -> Rot:
-    """Damages most of the data on the disk of a running node."""
-    return Rot((node,), flips=CREEP_FLIPS)
 
 
 @family("processes", color="disk")

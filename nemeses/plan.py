@@ -351,8 +351,8 @@ class Injections:
         is_aimed = not {LEADER, LAST, VICTIM}.isdisjoint(nodes_in(disruption))
         faults = [TimedFault(0, disruption)]
         if isinstance(disruption, Rollback):
-            copy, age_ns = disk.snapshot(disruption, interval_ns, draw, number)
-            faults.insert(0, TimedFault(-age_ns, copy))
+            age_ns = between(interval_ns // 2, 2 * interval_ns, draw, "snapshot-age", number)
+            faults.insert(0, TimedFault(-age_ns, disk.Snapshot(disruption.nodes)))
         end_ns = hold_ns
         if isinstance(disruption, Partition) and not is_aimed and draw("half-heal", number) % 2:
             faults.append(TimedFault(hold_ns, partition.half_healed(disruption, draw, number)))
@@ -427,7 +427,7 @@ def creeping(nodes: tuple[str, ...], time_ns: int, interval_ns: int, draw: Draw)
     events: list[TimedFault] = []
     at_ns = max(interval_ns // 4, time_ns - (len(nodes) + 1) * interval_ns)
     for number, node in enumerate(shuffle_items(nodes, draw, "creep"), 1):
-        events.append(TimedFault(at_ns, disk.creep(node), 2 * number))
+        events.append(TimedFault(at_ns, disk.Rot((node,), disk.CREEP_FLIPS), 2 * number))
         events.append(TimedFault(at_ns + interval_ns // 8, MendDisk((node,)), 2 * number + 1))
         at_ns += interval_ns
     number = 2 * len(nodes) + 2
