@@ -241,29 +241,25 @@ def _explain_doubt(
     """Says why a history without anomalies proves nothing, or returns "". No watch reached `unseen` of the writes."""
     shown = {(change.key, change.value) for answer in answers for change in answer.changes}
     scopes = {answer.scope: answer for answer in answers}
-    # A history without watches is judged too, because the positions of its writes show whether their order is
-    # right.
-    watches = any(True for _ in history.select("watch"))
-    undecided = (
-        _explain_idle_watches(history, answers)
-        if shown
-        else ("no watch delivered a change" if watches else "")
-    )
+    if not shown:
+        # A history without watches is judged too, because the positions of its writes show whether their order is right.
+        return "no watch delivered a change" if any(history.select("watch")) else ""
+    undecided = _explain_idle_watches(history, answers)
     places = Counter((change.key, change.value) for change, _ in known.values())
     acknowledged = Counter((w.key, get_written_value(w)) for w in writes.every if w.type == "ok")
     for (key, value), times in acknowledged.items():
         watched = any(each.covers(key) for each in scopes.values())
-        if shown and watched and times > max(1, places[key, value]):
+        if watched and times > max(1, places[key, value]):
             undecided = (
                 f"{value} was written to {key} {times} times, and it is unclear whether a watch missed it"
             )
     delivered = len(shown & acknowledged.keys())
-    if shown and any(a.compacted for a in answers) and delivered < len(acknowledged) * DELIVERED_SHARE_MIN:
+    if any(a.compacted for a in answers) and delivered < len(acknowledged) * DELIVERED_SHARE_MIN:
         undecided = (
             f"watches delivered only {delivered} of {plural.count(len(acknowledged), 'acknowledged write')}, because the database "
             "had compacted the others: let it compact less often"
         )
-    if shown and unseen:
+    if unseen:
         undecided = f"no watch reached the last {unseen} acknowledged writes, so they may be lost"
     return undecided
 

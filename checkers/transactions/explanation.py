@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 
-from sunder.checkers.isolation_levels import LEVELS, NEED_TIMES, forbidden
+from sunder.checkers.isolation_levels import forbidden
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.transactions.cycles import Cycle
 from sunder.checkers.transactions.dependencies import FIRST, INITIAL, SECOND, Dependency, Finding
@@ -188,18 +188,18 @@ def _relation(d: Dependency, found: list[Transaction], t: int, other: int, a: st
             return f"{a} had ended before {b} began"
 
 
-def levels(ruled_out: Collection[str], *, timed: bool, unknown: Collection[str]) -> str:
+def levels(possible: Collection[str], ruled_out: Collection[str], unknown: Collection[str]) -> str:
     """Says which isolation levels a history rules out, and which it still allows. `unknown` lists the undecided levels."""
 
     def weakest(names: Collection[str]) -> str:
         return _join_names([a for a in names if not any(forbidden(b) < forbidden(a) for b in names)], "or")
 
-    out = {*ruled_out, *unknown}
-    possible = [name for name in LEVELS if name not in out and (timed or name not in NEED_TIMES)]
     strongest = [a for a in possible if not any(forbidden(a) < forbidden(b) for b in possible)]
     said: list[str] = []
     if strongest:
-        said.append(f"possible at {'' if out else 'every level up to '}{_join_names(strongest)}")
+        said.append(
+            f"possible at {'' if ruled_out or unknown else 'every level up to '}{_join_names(strongest)}"
+        )
     if ruled_out:
         said.append(f"{'but not at' if strongest else 'impossible even at'} {weakest(ruled_out)}")
     if unknown := [name for name in unknown if name not in ruled_out]:

@@ -90,8 +90,10 @@ class Transactions(Checker):
             *(explanation.direct(f, found) for f in more if f.name in wrong),
         ]
         anomalies.sort(key=lambda a: (explanation.rank(a.kind), len(a.witness)))
+        judged = (name for name in LEVELS if guarantee.timed or name not in levels.NEED_TIMES)
+        possible = [name for name in judged if name not in (*out, *unknown)]
         evidence = {
-            "summary": explanation.levels(out, timed=guarantee.timed, unknown=unknown)
+            "summary": explanation.levels(possible, out, unknown)
             + ("" if selected.final or not guarantee.durable else "; durability not judged: no final reads"),
             "transactions": selected.transactions,
             "committed": selected.committed,
@@ -102,11 +104,7 @@ class Transactions(Checker):
                 )
             ),
             "ruled_out": list(out),
-            "possible": [
-                name
-                for name in levels.LEVELS
-                if name not in (*out, *unknown) and (guarantee.timed or name not in levels.NEED_TIMES)
-            ],
+            "possible": possible,
         }
         scope = Scope.of_answers(history, "txn").counting(selected.committed, "transactions")
         return conclude(

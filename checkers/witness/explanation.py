@@ -241,10 +241,11 @@ class WitnessText:
         self._quorums: dict[str, int] = next(
             (probe.value for probe in history.select_observations("quorums")), dict[str, int]()
         )
-        self.primaries: list[str] = (
-            find_primaries(history).get(anomaly.key, []) if isinstance(anomaly.key, str) else []
+        primaries = find_primaries(history).get(anomaly.key) if isinstance(anomaly.key, str) else None
+        self.primaries = (
+            f"primary replicas of {anomaly.key} at the end: {', '.join(primaries)}" if primaries else ""
         )
-        """The primary replicas of the anomaly's key at the end of the run, if they are known."""
+        """Names the primary replicas of the anomaly's key. Empty if they are unknown."""
         self._mine = index_writes(self.operations)
 
     def ids(self, key: Any, values: Iterable[Any]) -> str:
@@ -291,14 +292,6 @@ class WitnessText:
         held = {HOLD: op.meta[HOLD]} if HOLD in op.meta else {}  # for a lock, the hold time is in the answer
         return describe_options(op.invoke.meta | held, {name: self._quorums.get(name) for name in names})
 
-    def primaries_text(self) -> str:
-        """Names the primary replicas of the anomaly's key. Returns "" if they are unknown."""
-        return (
-            f"primary replicas of {self.anomaly.key} at the end: {', '.join(self.primaries)}"
-            if self.primaries
-            else ""
-        )
-
     def result(self, op: Operation) -> str:
         if self.anomaly.table and op.type == "ok":
             return "answered"  # the table has the answers
@@ -344,7 +337,7 @@ def witness_lines(anomaly: Anomaly, history: History, *, proof: bool = True) -> 
         lines.append(f"{index}  {time:>{widths[1]}}  {by:<{widths[2]}}  {what}".rstrip())
         lines += [f"{'':10}{text.why(op)}"] if text.why(op) else []
     lines += [f"{'':10}| {line}".rstrip() for line in anomaly.trace]
-    lines += filter(None, [text.primaries_text()])
+    lines += filter(None, [text.primaries])
     if not proof:
         return lines
     arrows = [f"{e.source:>6} -{e.name}-> {e.destination}" for e in anomaly.edges]

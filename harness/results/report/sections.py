@@ -124,7 +124,7 @@ def _prove(number: int, anomaly: Anomaly, run: RunData, advice: Content = None) 
         )
         yield el("p", CYCLE, class_="hint") if cycle else _legend(anomaly)
         if teller.primaries:
-            yield el("p", f"The {teller.primaries_text()}.", class_="hint")
+            yield el("p", f"The {teller.primaries}.", class_="hint")
         if anomaly.unproven:
             yield el(
                 "p",
