@@ -89,17 +89,20 @@ def _measure(node: yaml.Node, known: dict[int, tuple[int, int]]) -> tuple[int, i
 
 
 def _refuse_repeated_keys(node: yaml.Node, source: str) -> None:
-    """YAML would drop the first value. A key may replace one that `<<` merges in, and `<<` itself loses nothing."""
+    """YAML would drop the first value. A key may replace one that `<<` merges in, and `<<` itself loses nothing.
+
+    Settings may be written with `-` or `_`, so both spellings are one key.
+    """
     if isinstance(node, yaml.SequenceNode):
         for each in node.value:
             _refuse_repeated_keys(each, source)
     elif isinstance(node, yaml.MappingNode):
         seen: set[str] = set()
         for key, value in node.value:
-            if (name := str(key.value)) in seen and name != "<<":
+            if (name := str(key.value).replace("-", "_")) in seen and name != "<<":
                 line = key.start_mark.line + 1
                 raise RepeatedKey(
-                    f"{source}, line {line}: the key {name!r} appears twice: keep only one of them"
+                    f"{source}, line {line}: the key {key.value!r} appears twice: keep only one of them"
                 )
             seen.add(name)
             _refuse_repeated_keys(value, source)

@@ -70,6 +70,7 @@ def test_aliases_that_people_write_still_work(tmp_path: Path) -> None:
         ),
         (config.read, "parts:\n- workloads: set\n  'workloads': cart", 3, "workloads"),
         (read_yaml, '{"time": "1s",\r\n "time": "2s"}', 2, "time"),
+        (read_yaml, "recovery_time: 1s\nrecovery-time: 2s", 2, "recovery-time"),
         (read_documents, "kind: Pod\n---\nkind: Pod\nspec: {image: a, image: b}", 4, "image"),
         (lambda path: fault_schedule.parse(path.read_text()), "- {at: 1s, fault: kill, at: 2s}", 1, "at"),
     ],
