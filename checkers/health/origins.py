@@ -1,6 +1,9 @@
 """Names the bug behind an alarm: where it was raised, and with which error. The name is the same on every node and in every run."""
 
 import re
+from collections.abc import Iterable, Sequence
+from itertools import takewhile
+from zlib import crc32
 
 from sunder.history.alarms import Match
 
@@ -25,8 +28,8 @@ _VALUES = re.compile(
 )
 """Matches the parts of an error that depend on the data or on the build, such as values, paths and line numbers."""
 
-_WORD = re.compile(r"(?:\w+[.$])*(\w+)")
-"""Matches a word, and captures it without its package."""
+_WORD = re.compile(r"(?:\w+[.$])*(\w+|(?<= )(?:[<>]=?|[=!]=)(?= ))")
+"""Matches a word or a comparison, and captures it without its package."""
 
 
 def identify_bug(alarm: Match) -> tuple[str, str]:
@@ -40,18 +43,33 @@ def identify_bug(alarm: Match) -> tuple[str, str]:
     kind = "crash" if alarm.kind in ("last", "uncaught") else alarm.kind
     place = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
     error = (
-        name_error(alarm.text, alarm.origin) if alarm.origin and alarm.signal is None else alarm.signal or ""
+        name_error(alarm.text, alarm.origin, alarm.trace)
+        if alarm.origin and alarm.signal is None
+        else alarm.signal or ""
     )
     return f"{kind}/{place.replace('/', ' ')[:ORIGIN_MAX]}", error
 
 
-def name_error(text: str, origin: str = "") -> str:
+def name_error(text: str, origin: str = "", trace: Sequence[str] = ()) -> str:
     """Returns the words of an error that are the same whenever it is raised, or "" if they only repeat `origin`.
+
+    A checksum stands for the end of a long error.
 
     >>> name_error("panic: runtime error: index out of range [3] with length 0")
     'runtime error index out of range with length'
     >>> name_error('Exception in thread "applier" java.lang.IllegalStateException: gap at 17'), name_error("KeyError: 'x'")
     ('IllegalStateException gap at', 'KeyError')
     """
-    words, known = (_WORD.findall(_VALUES.sub(" ", each)) for each in (_PREAMBLE.sub("", text), origin))
-    return "" if known and words[-len(known) :] == known else " ".join(words[:ERROR_WORDS_MAX])
+    said = " ".join((_PREAMBLE.sub("", text), *_find_details(text, trace)))
+    words, known = (_WORD.findall(_VALUES.sub(" ", each)) for each in (said, origin))
+    if known and words[-len(known) :] == known:
+        return ""
+    rest = " ".join(words[ERROR_WORDS_MAX:])
+    return " ".join([*words[:ERROR_WORDS_MAX], *([f"{crc32(rest.encode()):08x}"] if rest else [])])
+
+
+def _find_details(text: str, trace: Sequence[str]) -> Iterable[str]:
+    """Returns the other lines of a stack trace that say what went wrong: the rest of a Go panic, or a bare Python `assert`."""
+    if text == "AssertionError":
+        return [each for each in trace if each.lstrip().startswith("assert ")][-1:]
+    return takewhile(lambda each: each.startswith(" "), trace[1:]) if text.startswith("panic: ") else ()

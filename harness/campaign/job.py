@@ -166,6 +166,7 @@ class Job(Task, frozen=True, kw_only=True):
             gaps=gaps,
             unreached=coverage.explain_unreached_data(result.history),
             lines=lines,
+            last_words=_list_last_words(result),
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),
             outages=cost.down_seconds if cost else {},
@@ -214,6 +215,7 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         seconds=source.environment.get("duration_seconds", 0.0),
         conditions=find_conditions(saved, source.schedule),
         lines=unusual.list_templates(run_folder.read_logs(folder)),
+        last_words=_list_last_words(result),
     )
 
 
@@ -243,6 +245,12 @@ def _describe_figures(figures: Figures) -> dict[str, Any]:
 
 def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:
     return sorted(list_failures(system, result.checks).items(), key=lambda each: each[0].severity)
+
+
+def _list_last_words(result: Result) -> tuple[str, ...]:
+    return tuple(
+        unusual.make_template(each.quote) for each in result.anomalies if each.quote and not each.origin
+    )
 
 
 def _list_blamed(system: str, result: Result) -> dict[str, tuple[str, ...]]:

@@ -119,6 +119,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """Says why its power losses could not reach the data of the database, if that is so."""
     lines: dict[str, str] = {}
     """An example for each template of its log lines. A valid job also lists the errors of its clients."""
+    last_words: tuple[str, ...] = ()
+    """The templates of the lines that crashed nodes logged last. They count as warnings, whatever their level."""
     functions: dict[str, bool] | None = None
     """Whether it has called each function of the database that no valid job had called. None if that is unknown."""
     inputs: tuple[str, ...] = ()
@@ -140,7 +142,7 @@ class Outcome(Record, frozen=True, kw_only=True):
     siblings: SiblingCounts | None = None
 
     def has_warning(self, template: str) -> bool:
-        return is_warning(self.lines.get(template, ""))
+        return template in self.last_words or is_warning(self.lines.get(template, ""))
 
     @property
     def is_plain(self) -> bool:

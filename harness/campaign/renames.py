@@ -6,6 +6,7 @@ alarm lacked its error. The failures in the log show which of them was meant.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 
 from msgspec.structs import replace
 
@@ -87,19 +88,25 @@ def _find_seen(note: Note, records: Sequence[AnyRecord]) -> _Names:
     earlier = (each for each in jobs if each.is_migrated and not (until and began[each.campaign] > until))
     seen = _Names(_list_failures(earlier))
 
-    # Where the log has lost these runs, only what the note itself proves is covered.
+    # The log may have lost these runs, and never had their stack traces. So add what the note itself proves.
     planned = (own for each in records if isinstance(each, Started) for own in each.configurations.values())
     watched = {each.system for each in planned if WATCH in each.workload}
     watched |= {job.settings.system for job in jobs if WATCH in job.proved}
     watched |= {each.system for each in _list_failures(jobs) if each.checker == WATCH}
-    lost = [each for each in set(_list_failures(jobs)) if find_old_symptom(each) not in seen.symptoms]
-    errors = {name_error(each.replace("#", "0")) for each in note.clues}  # a template has # for each number
-    for each in lost:
+    known = {*seen.symptoms}
+    for each in set(_list_failures(jobs)):
         old = find_old_symptom(each)
-        is_unclear = old.partition("/")[0] == "lost" and each.system in watched
-        is_proved = each.error in errors if each.error else not is_unclear
+        is_unclear = old in known or (old.partition("/")[0] == "lost" and each.system in watched)
+        is_proved = each.error in _list_errors(note.clues) if each.error else not is_unclear
         seen.symptoms[old].update([each.symptom] if is_proved else [])
     return seen
+
+
+@cache
+def _list_errors(templates: tuple[str, ...]) -> set[str]:
+    """Returns the errors that one or two of these log lines state. A template has # for each number."""
+    lines = [each.replace("#", "0") for each in templates]
+    return {name_error(f"{first} {second}") for first in lines for second in ("", *lines)}
 
 
 def _list_failures(jobs: Iterable[Outcome]) -> Iterator[Failure]:

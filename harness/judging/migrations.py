@@ -1,7 +1,7 @@
 """Converts the anomalies and failures of earlier releases, which have no category and no error. All values are plain JSON."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 import msgspec
@@ -59,7 +59,7 @@ def migrate_verdicts(verdicts: Iterable[Verdict]) -> tuple[Verdict, ...]:
     def add_error(each: Anomaly) -> Anomaly:
         if not (each.origin and each.category.breaks_node):
             return each
-        error = errors.setdefault(each.origin, _read_error(each.origin, each.message))
+        error = errors.setdefault(each.origin, _read_error(each.origin, each.message, each.trace))
         return msgspec.structs.replace(each, error=error)
 
     return tuple(
@@ -97,7 +97,7 @@ def find_old_symptom(failure: Failure) -> str:
     return msgspec.structs.replace(failure, category=category, error="").symptom
 
 
-def _read_error(origin: str, message: str) -> str:
+def _read_error(origin: str, message: str, trace: Sequence[str] = ()) -> str:
     """Finds the error in the message of a crash or an alarm. `origin` is that of its anomaly."""
     if (found := _ALARM.match(message)) is None:
         return ""
@@ -106,4 +106,4 @@ def _read_error(origin: str, message: str) -> str:
         return ""  # it had no stack trace, so its origin is its text
     if not quote or (found["signal"] and _NOTICE.search(quote)):
         return found["signal"] or ""
-    return name_error(_WHERE.sub("", quote), frames)
+    return name_error(_WHERE.sub("", quote), frames, trace)

@@ -66,6 +66,10 @@ ERRORS = [
     ("panic: bad message {Type:Vote To:1}", "panic: bad message {Type:Append To:2}"),
     ("KeyError: 'apple'", "KeyError: 17", "KeyError: b'pear'"),
     ("ValueError: 17",),
+    ("panic: applied > committed",),
+    ("panic: applied < committed",),
+    ("panic: assertion failed in the apply loop of the store, because the log is not sorted",),
+    ("panic: assertion failed in the apply loop of the store, because the term went back",),
     ('Exception in thread "a" java.lang.NullPointerException', 'Exception in thread "b" java.lang.NullPointerException'),
     ('Exception in thread "a" java.lang.IllegalStateException',),
     ("db: db.c:8: apply: Assertion `size > 0' failed.", "db: db.c:31: apply: Assertion `size > 0' failed."),
@@ -78,6 +82,25 @@ def test_errors_in_one_function_differ_by_their_words_and_not_by_their_values():
     names = [{identify_bug(Match(1, "crash", text, origin="db.apply")) for text in same} for same in ERRORS]
     assert [len(each) for each in names] == [1] * len(ERRORS)
     assert len(set().union(*names)) == len(ERRORS)
+
+
+@pytest.mark.parametrize(
+    ("text", "trace", "error"),
+    [
+        (
+            "panic: broken",
+            ("panic: broken", "    bad term 7", "", "goroutine 1:", "    a.go"),
+            "broken bad term",
+        ),
+        (
+            "AssertionError",
+            ("  File x", "    assert is_sorted", "AssertionError"),
+            "AssertionError assert is_sorted",
+        ),
+    ],
+)
+def test_an_error_includes_the_other_lines_that_say_what_went_wrong(text, trace, error):
+    assert identify_bug(Match(1, "crash", text, origin="apply", trace=trace))[1] == error
 
 
 @pytest.mark.parametrize("name", ["logs/crash/f/KeyError/db", "logs/crash/f/db"])

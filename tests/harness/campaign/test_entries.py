@@ -376,3 +376,11 @@ def test_the_most_urgent_entry_comes_first() -> None:
         notes={muted.symptom: MUTED},
     )
     assert [*found.values()] == ["h", "ggg", "ff", "e", "d", "c", "b", "", "a"]
+
+
+def test_a_mute_of_a_crash_does_not_cover_one_with_other_last_words() -> None:
+    crash = make_failure("dynamo", "crashes", "crash")
+    first, second = (red(each, crash, log=[each], last_words=(each,)) for each in ("not sorted", "bad term"))
+    before = summarize([first])
+    notes = {crash.symptom: replace(before.entries[0].make_note(before.started), muted=True)}
+    assert [each.clue for each in summarize([first], [first, second], notes=notes).red] == ["bad term"]

@@ -25,7 +25,7 @@ FROZEN = Path(__file__).with_name("frozen_logs")
 
 MISSED, LOST = make_failure("tiny", "watch", "lost"), make_failure("tiny", "linearizability", "lost")
 SEEN, UNSEEN = (
-    make_failure("tiny", "logs", "assertion", "answer", error=f"Assertion {each} failed")
+    make_failure("tiny", "logs", "assertion", "answer", error=f"Assertion {each} != failed")
     for each in ("count", "loaded")
 )
 
