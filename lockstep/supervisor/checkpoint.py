@@ -138,7 +138,7 @@ def _read_regions(thread: Thread) -> Iterator[Region]:
 
 def _restore_region(thread: Thread, region: Region) -> None:
     def call(number: Call, *arguments: int) -> int:
-        result = thread.inject(thread.memory, number, *arguments)
+        result = thread.inject(number, *arguments)
         assert result >= 0, (number, region.name, result)
         return result
 

@@ -12,7 +12,7 @@ from sunder.lockstep.supervisor.clock import US
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile, Transfer
 from sunder.lockstep.supervisor.disk import Disk
 from sunder.lockstep.supervisor.metadata import Metadata
-from sunder.lockstep.supervisor.output import Outputs, name_file
+from sunder.lockstep.supervisor.output import Outputs, name_open
 from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Node,
@@ -91,7 +91,9 @@ class RegularFiles(OpenFile):
         elif fitting:
             self.outputs.notice_write(thread, descriptor, fitting, at)
         if len(fitting) < len(content):
-            text = f"the full disk takes {len(fitting)} of {len(content)} bytes for {name_file(descriptor)}"
+            text = (
+                f"the full disk takes {len(fitting)} of {len(content)} bytes for {name_open(descriptor.fd)}"
+            )
             self._scheduler.capture.note(self._scheduler.now_ns, thread.node.name, text)
         return fitting
 
@@ -108,14 +110,26 @@ class RegularFiles(OpenFile):
 
         `pages` and `is_data_only` are as in `Tree.begin_sync`.
         """
-        descriptor, path = (None, through) if isinstance(through, str) else (through, name_file(through))
+        descriptor, path = (None, through) if isinstance(through, str) else (through, name_open(through.fd))
         event = Event(self._scheduler.now_ns, "sync", thread.node.name, path)
         if pages:
             event.offset, event.size = pages.start * PAGE_BYTES, len(pages) * PAGE_BYTES
         self._scheduler.capture.add(event)
-        if not (result := (yield from self._sync(thread, key, descriptor, path, pages, is_data_only))):
-            event.done_ns = self._scheduler.now_ns
-        return result
+        disk, inode = self.find_journal(key)
+        if disk is None or inode is None:
+            yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
+        elif isinstance(inode, File) and disk.fails_sync(inode, path):
+            self._unreported |= {
+                (each, key, n) for each in thread.node.processes for n in _list_numbers(each, key)
+            }
+            self._take_failure(thread, key, descriptor)
+            return -errno.EIO
+        else:
+            yield from disk.sync([inode], self.draw_sync_ns(thread.node), pages, is_data_only=is_data_only)
+            if self._take_failure(thread, key, descriptor):
+                return -errno.EIO
+        event.done_ns = self._scheduler.now_ns
+        return 0
 
     def sync_all(self, thread: Thread, disk: Disk | None) -> Blocking:
         """No fault makes this call fail, because it could not report that."""
@@ -125,29 +139,8 @@ class RegularFiles(OpenFile):
         event.done_ns = self._scheduler.now_ns
         return 0
 
-    def _sync(
-        self,
-        thread: Thread,
-        key: Key,
-        descriptor: Descriptor | None,
-        path: str,
-        pages: range | None,
-        is_data_only: bool,
-    ) -> Blocking:
-        disk, inode = self.find_journal(key)
-        if disk is None or inode is None:
-            yield from self._scheduler.stall(self.draw_sync_ns(thread.node))
-            return 0
-        if isinstance(inode, File) and disk.fails_sync(inode, path):
-            self._unreported |= {
-                (each, key, n) for each in thread.node.processes for n in _list_numbers(each, key)
-            }
-            result = -errno.EIO
-        else:
-            result = yield from disk.sync(
-                [inode], self.draw_sync_ns(thread.node), pages, is_data_only=is_data_only
-            )
-        # Linux reports a failure once to each descriptor that was open at the time.
+    def _take_failure(self, thread: Thread, key: Key, descriptor: Descriptor | None) -> bool:
+        """Whether a failed sync is still unreported. Linux reports it once to each descriptor that was open at the time."""
         known = thread.process.descriptors
         own = {
             (process, file, number)
@@ -155,7 +148,7 @@ class RegularFiles(OpenFile):
             if (process, file) == (thread.process, key) and descriptor in (None, known.get(number))
         }
         self._unreported -= own
-        return -errno.EIO if own else result
+        return bool(own)
 
     def draw_sync_ns(self, node: Node) -> int:
         random = self._scheduler.get_stream("disk", node.name)

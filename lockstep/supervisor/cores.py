@@ -55,13 +55,10 @@ def _copy_library(node: Node, path: Path, folder: Path) -> None:
     """Also copies the links to it, because a debugger looks for the name that the program has asked for."""
     with open(linux.open_in_root(node.root, str(path), os.O_RDONLY), "rb") as file:
         (folder / path.name).write_bytes(file.read())
-    parent = linux.open_in_root(node.root, str(path.parent), os.O_DIRECTORY)
-    try:
+    with linux.closing(linux.open_in_root(node.root, str(path.parent), os.O_DIRECTORY)) as parent:
         for each in [*os.scandir(parent)]:
             if each.is_symlink() and os.readlink(each.name, dir_fd=parent) == path.name:
                 (folder / each.name).symlink_to(path.name)
-    finally:
-        os.close(parent)
 
 
 def _write_core(file: BinaryIO, process: Process, regions: list[Region], current: Thread | None) -> None:

@@ -30,7 +30,6 @@ from sunder.lockstep.supervisor.scheduler import (
     Blocking,
     Interrupted,
     Outcome,
-    Process,
     Scheduler,
     Thread,
     Wait,
@@ -365,7 +364,7 @@ class Descriptors:
         self.close(thread, new)
 
     def close_range(self, thread: Thread) -> None:
-        forget_all(thread.process)
+        thread.process.descriptors.clear()
 
     # Reading and writing
 
@@ -533,11 +532,6 @@ class Descriptors:
     def _write(self, thread: Thread, number: int, transfer: Transfer) -> Outcome:
         descriptor = self.find(thread, number)
         return descriptor.file.write(thread, descriptor, transfer)
-
-
-def forget_all(process: Process) -> None:
-    """Closes the supervisor's copies of a process's descriptors."""
-    process.descriptors.clear()
 
 
 def convert_flags(flags: int) -> int:

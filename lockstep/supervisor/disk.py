@@ -13,13 +13,13 @@ from pathlib import Path
 from weakref import WeakKeyDictionary, WeakSet, WeakValueDictionary
 
 from sunder.history.capture import Event
+from sunder.lockstep.protocol import Machine
 from sunder.lockstep.supervisor import losses
 from sunder.lockstep.supervisor.clock import SECOND
 from sunder.lockstep.supervisor.early_syncs import EarlySyncs
 from sunder.lockstep.supervisor.metadata import Metadata
 from sunder.lockstep.supervisor.output import name_path
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Wait
-from sunder.lockstep.supervisor.splits import NoticeCopy
 from sunder.machine.disk.control import NAMES_EXPIRE_S, WRITES_EXPIRE_S, Control
 from sunder.machine.disk.faults import Faults
 from sunder.machine.disk.journal import PAGE_BYTES, File, Inode, list_blocks
@@ -37,10 +37,6 @@ class JournaledTree(Tree):
 
     _before: losses.Before | None = None
 
-    def __init__(self, notice_copy: NoticeCopy) -> None:
-        self._tell_copy = notice_copy
-        super().__init__()
-
     @contextmanager
     def recording_losses(self) -> Generator[list[losses.Change]]:
         """Surrounds a fault. Afterwards, the list has what it has changed."""
@@ -55,9 +51,6 @@ class JournaledTree(Tree):
     def _prepare_damage(self, file: File, offset: int, size: int) -> None:
         if self._before:
             self._before.save(file, offset, size)
-
-    def _notice_copy(self, original: os.stat_result, copy: os.stat_result) -> None:
-        self._tell_copy((original.st_dev, original.st_ino), (copy.st_dev, copy.st_ino))
 
     def find_inode(self, number: int) -> Inode | None:
         """Returns the file or folder with this number of the real file system, unless it has been deleted."""
@@ -99,21 +92,15 @@ class JournaledTree(Tree):
 
 
 class Disk:
-    """`folder` is the data directory, as the supervisor sees it, and `path` as the node does. Snapshots are kept beside it.
+    """`folder` is the data directory, as the supervisor sees it. Snapshots are kept beside it.
 
     Power losses and rollbacks replace files and folders by copies. These get the old numbers and times from `metadata`.
     """
 
     def __init__(
-        self,
-        scheduler: Scheduler,
-        metadata: Metadata,
-        node: Node,
-        folder: Path,
-        path: str,
-        sabotage: str = "",
+        self, scheduler: Scheduler, metadata: Metadata, node: Node, folder: Path, machine: Machine
     ) -> None:
-        self._scheduler, self._node, self._folder, self._path = scheduler, node, folder, path
+        self._scheduler, self._node, self._folder, self._path = scheduler, node, folder, machine.data
         self.device = folder.stat().st_dev
         self.faults = Faults()
         self.power_cut = False
@@ -122,7 +109,9 @@ class Disk:
         """For each file with a writable mapping, its blocks as the journal knows them."""
         with chdir(folder):
             self.tree = JournaledTree(partial(metadata.notice_copy, node))
-        self._early = EarlySyncs(scheduler, self.tree, SABOTAGES[sabotage]) if sabotage else None
+        self._early = (
+            EarlySyncs(scheduler, self.tree, SABOTAGES[machine.sabotage]) if machine.sabotage else None
+        )
         self._control = Control(self, folder.parent)
         self._repeat(self.tree.expire_writes, WRITES_EXPIRE_S)
         self._repeat(self.tree.expire_names, NAMES_EXPIRE_S)

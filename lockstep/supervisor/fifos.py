@@ -6,10 +6,8 @@ While a thread waits, the supervisor holds its end of the pipe. So the other sid
 from __future__ import annotations
 
 import os
-import select
 import stat
-from collections.abc import Generator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 
 from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.scheduler import Blocking, Node, Scheduler, Thread, Wait
@@ -29,7 +27,7 @@ class Fifos:
 
     def is_fifo(self, node: Node, path: str) -> bool:
         if self.may_exist:
-            with suppress(OSError), _closing(linux.open_in_root(node.root, path, os.O_PATH)) as fd:
+            with suppress(OSError), linux.closing(linux.open_in_root(node.root, path, os.O_PATH)) as fd:
                 return stat.S_ISFIFO(os.fstat(fd).st_mode)
         return False
 
@@ -37,7 +35,7 @@ class Fifos:
         if flags & (os.O_PATH | os.O_DIRECTORY | os.O_EXCL):
             return None
         with ExitStack() as held:
-            place = held.enter_context(_closing(linux.open_in_root(thread.node.root, path, os.O_PATH)))
+            place = held.enter_context(linux.closing(linux.open_in_root(thread.node.root, path, os.O_PATH)))
             pipe, mode = os.fstat(place), flags & os.O_ACCMODE
             for other, (its_pipe, its_mode) in [*self._waiting.items()]:
                 if os.path.samestat(pipe, its_pipe) and mode != its_mode:
@@ -45,40 +43,25 @@ class Fifos:
                     self._scheduler.wake(other)
             if mode == os.O_RDWR or flags & os.O_NONBLOCK:
                 return None
-            with _closing(
-                _reopen(place, os.O_RDONLY)
-            ):  # without a reader, the end for writing would not open
-                end = held.enter_context(_closing(_reopen(place, mode)))
-            if not (_has_reader(end) if mode == os.O_WRONLY else _has_writer(end)):
+            # Without a reader, the end for writing would not open.
+            with linux.closing(_reopen(place, os.O_RDONLY)):
+                end = held.enter_context(linux.closing(_reopen(place, mode)))
+            if linux.has_hung_up(end) if mode == os.O_WRONLY else not _has_writer(end):
                 self._waiting[thread] = pipe, mode
                 held.callback(self._waiting.pop, thread, None)
             while thread in self._waiting:
                 yield Wait(interrupted=RESTART)
-            with _closing(_reopen(place, os.O_RDWR)):  # the other side may have left again
+            with linux.closing(_reopen(place, os.O_RDWR)):  # the other side may have left again
                 return thread.execute()
-
-
-@contextmanager
-def _closing(fd: int) -> Generator[int]:
-    try:
-        yield fd
-    finally:
-        os.close(fd)
 
 
 def _reopen(fd: int, mode: int) -> int:
     return os.open(f"/proc/self/fd/{fd}", mode | os.O_NONBLOCK)
 
 
-def _has_reader(end: int) -> bool:
-    poller = select.poll()
-    poller.register(end, select.POLLERR)
-    return not poller.poll(0)
-
-
 def _has_writer(end: int) -> bool:
     """Only `tee` can see the end of a pipe without taking its bytes."""
     reader, writer = os.pipe()
-    with _closing(reader), _closing(writer), suppress(BlockingIOError):
+    with linux.closing(reader), linux.closing(writer), suppress(BlockingIOError):
         return linux.call(Call.tee, end, writer, 1, SPLICE_F_NONBLOCK) > 0
     return True

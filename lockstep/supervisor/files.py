@@ -11,8 +11,8 @@ import os
 import re
 import stat
 import sys
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from pathlib import Path, PurePosixPath
 from weakref import WeakKeyDictionary
@@ -408,10 +408,7 @@ class Files:
     def sync(self, thread: Thread) -> Outcome:
         return self._regular.sync_all(thread, self.disks.get(thread.node))
 
-    def notice_mapping(self, thread: Thread, number: int, *, is_writable: bool) -> None:
-        self._notice_mapping(self._descriptors.find(thread, number).key, is_writable=is_writable)
-
-    def _notice_mapping(self, key: Key, *, is_writable: bool) -> None:
+    def notice_mapping(self, key: Key, *, is_writable: bool) -> None:
         disk, file = self._regular.find_journal(key)
         if disk and isinstance(file, File):
             disk.notice_mapping(file, is_writable=is_writable)
@@ -430,7 +427,7 @@ class Files:
     def mprotect(self, thread: Thread, address: Address, size: Long, rights: int) -> None:
         is_relevant = rights & mmap.PROT_WRITE and thread.node in self.disks
         for key, _, _ in _list_mapped(thread.process, address, size) if is_relevant else ():
-            self._notice_mapping(key, is_writable=True)
+            self.notice_mapping(key, is_writable=True)
 
     # Attributes
 
@@ -641,13 +638,10 @@ def _copy_up(parent: int, name: str) -> None:
         return
     os.mkdir(COPY, dir_fd=parent)
     os.chmod(COPY, mode, dir_fd=parent)
-    folder = os.open(name, os.O_DIRECTORY, dir_fd=parent)
-    try:
+    with linux.closing(os.open(name, os.O_DIRECTORY, dir_fd=parent)) as folder:
         for entry in os.listdir(folder):
             _copy_up(folder, entry)
             os.rename(entry, f"{COPY}/{entry}", src_dir_fd=folder, dst_dir_fd=parent)
-    finally:
-        os.close(folder)
     os.rename(COPY, name, src_dir_fd=parent, dst_dir_fd=parent)
 
 
@@ -671,13 +665,8 @@ def _list_mapped(process: Process, address: Address, size: int) -> list[tuple[Ke
     ]
 
 
-@contextmanager
-def _opening(node: Node, path: str, flags: int) -> Generator[int]:
-    fd = linux.open_in_root(node.root, path, flags)
-    try:
-        yield fd
-    finally:
-        os.close(fd)
+def _opening(node: Node, path: str, flags: int) -> AbstractContextManager[int]:
+    return linux.closing(linux.open_in_root(node.root, path, flags))
 
 
 def _can_open(node: Node, path: str, flags: int) -> bool:

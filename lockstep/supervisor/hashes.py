@@ -3,8 +3,8 @@
 import os
 import stat
 from contextlib import suppress
+from hashlib import file_digest
 from pathlib import Path
-from typing import BinaryIO
 
 from xxhash import xxh3_64
 
@@ -34,7 +34,7 @@ def hash_inputs(kernel: Kernel) -> list[tuple[str, str, str]]:
                 status = os.fstat(file.fileno())
                 if stat.S_ISREG(status.st_mode) and status.st_mtime_ns < kernel.metadata.began_ns:
                     if (key := (path, status.st_size, status.st_mtime_ns)) not in known:
-                        known[key] = _hash(file)
+                        known[key] = file_digest(file, xxh3_64).hexdigest()  # pyright: ignore[reportArgumentType]  it needs only `update`
                     found.append((node.name, path, known[key]))
     return found
 
@@ -45,11 +45,4 @@ def _hash_blocks(path: Path) -> str:
     with path.open("rb") as file:
         for at, block in list_blocks(file.fileno()):
             found.update(b"%d%b" % (at, block) if block != bytes(len(block)) else b"")
-    return found.hexdigest()
-
-
-def _hash(file: BinaryIO) -> str:
-    found = xxh3_64()
-    while content := file.read(1 << 20):
-        found.update(content)
     return found.hexdigest()

@@ -17,6 +17,7 @@ from sunder.lockstep.protocol import BEGIN_NS, NAME_BYTES_MAX, Inspection, Progr
 from sunder.lockstep.supervisor import clock, cores, linux
 from sunder.lockstep.supervisor.coverage import Coverage
 from sunder.lockstep.supervisor.deaths import FATAL
+from sunder.lockstep.supervisor.descriptors import read_parts
 from sunder.lockstep.supervisor.kernel import Kernel
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.sandbox import Sandbox
@@ -26,9 +27,6 @@ from sunder.lockstep.supervisor.tcp import TcpSocket
 from sunder.lockstep.supervisor.tracee import FS_BASE, NUMBER, RDI, RDX, RIP, RSI, Tracee
 from sunder.machine.failpoints.functions import list_sections
 from sunder.machine.syscalls import Call
-
-PARTS_MAX = 1024
-"""Linux takes at most so many buffers in one call."""
 
 
 class Inspector:
@@ -220,7 +218,7 @@ def _read_output(thread: Thread, size_max: int) -> bytes:
     if number == Call.sendmsg:
         address, size = thread.memory.unpack("16xQQ", address)
     if number in (Call.sendmsg, Call.writev):
-        parts = [thread.memory.unpack("QQ", address + 16 * i) for i in range(min(size, PARTS_MAX))]
+        parts = read_parts(thread, address, size)
     else:
         parts = [(address, size)] if number in (Call.write, Call.sendto) else []
     content = b""

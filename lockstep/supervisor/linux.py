@@ -3,9 +3,10 @@
 import ctypes
 import errno
 import os
+import select
 import signal
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager, suppress
 from functools import cache
 
 from sunder.machine.syscalls import Call
@@ -121,15 +122,27 @@ def open_in_root(root: int, path: str, flags: int, mode: int = 0) -> int:
     raise BlockingIOError(errno.EAGAIN, path)
 
 
+@contextmanager
+def closing(fd: int) -> Generator[int]:
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def has_hung_up(fd: int) -> bool:
+    """Whether the other end of a pipe or a socket is closed, or has shut down both directions."""
+    poller = select.poll()
+    poller.register(fd, 0)
+    return bool(poller.poll(0))
+
+
 def make_folders(root: int, path: str) -> int:
     """Opens a folder as `open_in_root` does. Makes it first if it is missing."""
     with suppress(FileNotFoundError):
         return open_in_root(root, path, os.O_PATH | os.O_DIRECTORY)
-    parent = make_folders(root, os.path.dirname(path))
-    try:
+    with closing(make_folders(root, os.path.dirname(path))) as parent:
         os.mkdir(os.path.basename(path), dir_fd=parent)
-    finally:
-        os.close(parent)
     return open_in_root(root, path, os.O_PATH | os.O_DIRECTORY)
 
 

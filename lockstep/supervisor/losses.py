@@ -2,10 +2,9 @@
 
 import os
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from typing import NamedTuple
 
-from sunder.machine.disk.journal import BLOCK, File
+from sunder.machine.disk.journal import BLOCK, File, find_data
 
 CONTENT_BYTES_MAX = 4 << 20
 """The further changes of one fault come without their content, so that a large rollback does not fill the capture."""
@@ -66,10 +65,8 @@ def _list_offsets(start: int, end: int) -> range:
 
 def _list_data(file: File, at: int) -> Iterator[int]:
     """Yields the offsets of the blocks from `at` on, except for holes."""
-    with suppress(OSError):  # no data follows
-        while True:
-            start = os.lseek(file.fd, at, os.SEEK_DATA)
-            yield from _list_offsets(start, at := os.lseek(file.fd, start, os.SEEK_HOLE))
+    while (start := find_data(file.fd, at)) is not None:
+        yield from _list_offsets(start, at := os.lseek(file.fd, start, os.SEEK_HOLE))
 
 
 def _find_difference(old: bytes, new: bytes) -> tuple[int, int]:

@@ -72,10 +72,10 @@ class Metadata:
         """Gives all files of a node new numbers. A loader that has seen the old ones must not meet them again."""
         self._known[node], self._first_numbers[node] = {}, 1 << 20
 
-    def notice_copy(self, node: Node, old: Key, new: Key) -> None:
+    def notice_copy(self, node: Node, old: os.stat_result, new: os.stat_result) -> None:
         """Gives a copy the number, the owner and the times that the original has now."""
-        if known := self._known.get(node, {}).get(old):
-            self._known[node][new] = replace(known, listing=None)
+        if known := self._known.get(node, {}).get((old.st_dev, old.st_ino)):
+            self._known[node][new.st_dev, new.st_ino] = replace(known, listing=None)
 
     def touch(self, node: Node, key: Key) -> None:
         """Notes a change of the content."""

@@ -7,7 +7,7 @@ import re
 import stat
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import cache, partial
@@ -211,7 +211,7 @@ class Outputs:
                 head = b"".join(piece[:HEAD_BYTES] for _, piece in file.pieces)
                 file.is_log = is_log(file.path, head.decode(errors="replace"))
         kind, kept = ("log", content) if file.is_log else ("write", content[:WRITE_BYTES_MAX])
-        path, now_ns = name_file(descriptor), self._scheduler.now_ns
+        path, now_ns = name_open(descriptor.fd), self._scheduler.now_ns
         self._scheduler.capture.add(
             Event(now_ns, kind, node.name, path, kept, offset=offset, size=len(content))
         )
@@ -229,13 +229,8 @@ class Outputs:
         os.close(reader)
 
 
-def name_file(descriptor: Descriptor) -> str:
-    """Returns the current path of a file, as valid Unicode."""
-    return name_open(descriptor.fd)
-
-
 def name_open(fd: int) -> str:
-    """Does the same for a descriptor of the supervisor."""
+    """Returns the current path of a file that the supervisor has open, as valid Unicode."""
     return name_path(linux.read_path(f"/proc/self/fd/{fd}"))
 
 
@@ -245,8 +240,7 @@ def name_path(path: str) -> str:
 
 def _list_keys(node: Node, folder: str) -> set[tuple[int, int]]:
     """Returns the device and the inode of each file in a folder."""
-    with suppress(OSError), ExitStack() as stack:
-        stack.callback(os.close, fd := linux.open_in_root(node.root, folder, os.O_DIRECTORY))
+    with suppress(OSError), linux.closing(linux.open_in_root(node.root, folder, os.O_DIRECTORY)) as fd:
         found = (os.lstat(name, dir_fd=fd) for name in os.listdir(fd))
         return {(each.st_dev, each.st_ino) for each in found}
     return set()

@@ -12,7 +12,7 @@ from contextlib import suppress
 from sunder.lockstep.protocol import Command
 from sunder.lockstep.requests import ChildExit
 from sunder.lockstep.supervisor import clock, entropy, linux, processor
-from sunder.lockstep.supervisor.descriptors import Descriptors, draw_bytes, forget_all
+from sunder.lockstep.supervisor.descriptors import Descriptors, draw_bytes
 from sunder.lockstep.supervisor.files import Files
 from sunder.lockstep.supervisor.futexes import Futexes
 from sunder.lockstep.supervisor.scheduler import (
@@ -109,7 +109,7 @@ class Processes:
         del thread.node.threads[thread.local_id]
         thread.tid, thread.local_id, thread.exit_futex = process.pid, process.local_id, 0
         thread.node.threads[thread.local_id] = thread
-        forget_all(process)
+        process.descriptors.clear()
         process.memory.close()
         process.memory = thread.memory = Memory(process.pid)
         process.next_mapping, process.shared_mappings = FIRST_MAPPING, None
@@ -119,7 +119,7 @@ class Processes:
         thread.finish_call()
         self._map_clock(thread)
         if self.hides_processor:
-            thread.inject(thread.memory, Call.arch_prctl, linux.ARCH_SET_CPUID, 0)
+            thread.inject(Call.arch_prctl, linux.ARCH_SET_CPUID, 0)
         else:
             with suppress(PermissionError), open(f"/proc/{process.pid}/exe", "rb") as program:
                 entropy.patch(process, program.fileno())
@@ -156,16 +156,13 @@ class Processes:
         child.vfork_parent = None
 
     def _map_clock(self, thread: Thread) -> None:
-        memory, path, every_right = thread.memory, thread.registers[RSP] - 256, 7
-        memory.write(path, f"{clock.FILE}\0".encode())
-        fd = thread.inject(memory, Call.open, path, os.O_RDWR)
+        path, every_right = thread.registers[RSP] - 256, 7
+        thread.memory.write(path, f"{clock.FILE}\0".encode())
+        fd = thread.inject(Call.open, path, os.O_RDWR)
         flags = MAP_SHARED | MAP_FIXED_NOREPLACE
-        if (
-            thread.inject(memory, Call.mmap, clock.ADDRESS, 2 * clock.PAGE_BYTES, every_right, flags, fd, 0)
-            < 0
-        ):
+        if thread.inject(Call.mmap, clock.ADDRESS, 2 * clock.PAGE_BYTES, every_right, flags, fd, 0) < 0:
             raise Unmodelled("is no 64-bit program, or has no room for the simulated clock")
-        thread.inject(memory, Call.close, fd)
+        thread.inject(Call.close, fd)
 
     def _describe_machine(self, thread: Thread) -> None:
         """Changes the auxiliary vector, which follows the arguments and the environment on the stack."""
@@ -198,15 +195,14 @@ class Processes:
     def notice_end(self, thread: Thread, status: int, *, is_alone: bool) -> None:
         """Forgets a thread that has ended. Unless it `is_alone`, its whole process has."""
         process = thread.process
+        self._drop(thread)
         if is_alone and thread.tid != process.pid:
-            self._drop(thread)
             self._futexes.notice_exit(thread)
             for notice in self.on_parent_end if thread.is_parent else ():
                 notice(thread.node)
             if len(process.threads) == 1:
                 self._scheduler.wake(process.threads[0])
         else:
-            self._drop(thread)
             self._bury(process, status)
 
     def kill(self, processes: Iterable[Process]) -> None:
@@ -222,7 +218,7 @@ class Processes:
             while os.WIFSTOPPED(status := self._tracer.wait(thread.tid, process.pid)):
                 pass
             self._drop(thread)
-        forget_all(process)
+        process.descriptors.clear()
         process.memory.close()
         os.close(process.pidfd)
         process.node.processes.remove(process)
@@ -233,20 +229,17 @@ class Processes:
         code = os.waitstatus_to_exitcode(status)
         process.status = code = code if code >= 0 else 128 - code
         if job.first is process:
-            self.end_job(job, code)
+            job.status = code
+            for waiter in job.waiters:
+                self._scheduler.wake(waiter)
+            if job.ends_with_first:
+                self.kill(job.processes)
         elif job.is_program or job.status is not None:
             age_ns = job.ended_ns - process.started_ns
             end = ChildExit(process.name, code, age_ns, process.is_fork, process.parent_id)
             self.ends.setdefault(process.node, []).append(end)
         for notice in self.on_end:
             notice(process)
-
-    def end_job(self, job: Job, status: int) -> None:
-        job.status = status
-        for waiter in job.waiters:
-            self._scheduler.wake(waiter)
-        if job.ends_with_first:
-            self.kill(job.processes)
 
     def _drop(self, thread: Thread) -> None:
         thread.is_dead = True
@@ -268,9 +261,8 @@ class Processes:
         if flags & MAP_SHARED:
             self.shmat(thread)
         if not flags & MAP_ANONYMOUS:
-            self._files.notice_mapping(
-                thread, number, is_writable=bool(flags & MAP_SHARED and rights & PROT_WRITE)
-            )
+            key = self._descriptors.find(thread, number).key
+            self._files.notice_mapping(key, is_writable=bool(flags & MAP_SHARED and rights & PROT_WRITE))
         changes = {} if address or flags & MAP_32BIT else {RDI: _reserve(thread.process, size)}
         if rights & PROT_EXEC and not (flags & MAP_ANONYMOUS or self.hides_processor):
             result = thread.execute(changes)

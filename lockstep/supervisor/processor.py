@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 
 from sunder.lockstep.supervisor import linux
-from sunder.lockstep.supervisor.clock import NOW, READING_NS, SCRATCH, Clock
+from sunder.lockstep.supervisor.clock import NOW, READING_NS, SCRATCH
 from sunder.lockstep.supervisor.scheduler import Thread
 from sunder.lockstep.supervisor.tracee import (
     ARITHMETIC_FLAGS,
@@ -22,8 +22,6 @@ from sunder.lockstep.supervisor.tracee import (
     RIP,
     SETSIGMASK,
     Address,
-    Memory,
-    Tracee,
 )
 from sunder.machine.syscalls import Call
 
@@ -96,15 +94,15 @@ def restore_handler(thread: Thread) -> None:
     status, bit = linux.Status(thread.tid), 1 << signal.SIGSEGV - 1
     if not int(status["SigCgt"], 16) & bit:
         thread.memory.write(SCRATCH, action)
-        thread.inject(thread.memory, Call.rt_sigaction, signal.SIGSEGV, SCRATCH, 0, 8)
+        thread.inject(Call.rt_sigaction, signal.SIGSEGV, SCRATCH, 0, 8)
         linux.ptrace(SETSIGMASK, thread.tid, 8, ctypes.byref(ctypes.c_ulong(int(status["SigBlk"], 16) | bit)))
 
 
-def emulate(thread: Tracee, memory: Memory, clock: Clock, random: Random) -> bool:
+def emulate(thread: Thread, random: Random) -> bool:
     """Executes the instruction at which a thread got SIGSEGV, if it is one of ours. Returns whether it is."""
-    registers = thread.registers
+    registers, clock = thread.registers, thread.node.clock
     try:
-        code = memory.read(registers[RIP], 5)
+        code = thread.memory.read(registers[RIP], 5)
     except OSError:
         return False
     size = 2

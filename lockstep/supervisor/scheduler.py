@@ -233,10 +233,9 @@ class Modelled(Struct, frozen=True):
 
 class Thread(Tracee):
     def __init__(self, tid: int, process: Process, local_id: int, tracer: Tracer) -> None:
-        super().__init__(tid, tracer)
+        super().__init__(tid, tracer, process.memory)
         self.process = process
         self.node = process.node
-        self.memory = process.memory
         self.local_id = local_id
         self.label = f"{self.node.name} thread {local_id}:"
         self.call: Blocking | None = None

@@ -238,8 +238,8 @@ class Sockets:
         client = TcpSocket(thread.node, failed.family)
         client.options = failed.options
         made = self._descriptors.create(thread, client, old.flags)
-        thread.inject(thread.memory, Call.dup3, made, number, flags & os.O_CLOEXEC)
-        thread.inject(thread.memory, Call.close, made)
+        thread.inject(Call.dup3, made, number, flags & os.O_CLOEXEC)
+        thread.inject(Call.close, made)
         for each in (made, number):
             self._descriptors.close(thread, each)
         return self._descriptors.find(thread, number), client
@@ -277,12 +277,10 @@ class Sockets:
 
     def _shake_hands(self, dial: _Dial, attempt: int) -> None:
         links, (client, wire, there, target, plug_bytes, give_up_ns) = self.links, dial
-        poller = select.poll()
-        poller.register(wire, 0)
         retries_max = client.get_option(socket.IPPROTO_TCP, socket.TCP_SYNCNT)
         try:
             is_over = attempt > retries_max or self._scheduler.now_ns >= give_up_ns
-            if is_over or poller.poll(0):  # the program may have given up
+            if is_over or linux.has_hung_up(wire.fileno()):  # the program may have given up
                 raise TimeoutError(errno.ETIMEDOUT, "")
             if target.address != there.address and not target.is_loopback:  # the node has moved meanwhile
                 raise ConnectionRefusedError(errno.EHOSTUNREACH, "")

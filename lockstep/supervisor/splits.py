@@ -12,17 +12,16 @@ uses the original does not follow to the copy, so files.py then records a gap.
 import os
 import shutil
 import stat
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from sunder.lockstep.supervisor import linux
 from sunder.machine.disk.journal import list_blocks
+from sunder.machine.disk.tree import NoticeCopy
 from sunder.machine.syscalls import Call
 
 Key = tuple[int, int]
 """The real device and inode of a file."""
-NoticeCopy = Callable[[Key, Key], None]
 
 COPY = ".lockstep-copy"
 COPIED_BYTES_MAX = 16 << 20
@@ -112,7 +111,7 @@ class Splits:
         if status.st_uid and not (self._has_root or target.is_symlink()):
             # The copy belongs to the caller, who must keep the rights of a stranger.
             target.chmod(status.st_mode & ~stat.S_IRWXU | (status.st_mode & stat.S_IRWXO) << 6)
-        notice((status.st_dev, status.st_ino), _read_key(target))
+        notice(status, target.lstat())
 
 
 def copy_with_holes(source: Path, target: Path) -> None:

@@ -365,9 +365,9 @@ class Stepper:
         return "" if event else self._notice_signal(thread, os.WSTOPSIG(status))
 
     def _notice_signal(self, thread: Thread, number: int) -> str:
-        clock, failpoints = thread.node.clock, self._kernel.failpoints.get(thread.node)
+        failpoints = self._kernel.failpoints.get(thread.node)
         random = self._scheduler.get_stream("rdrand", thread.node.name)
-        if number == signal.SIGSEGV and processor.emulate(thread, thread.memory, clock, random):
+        if number == signal.SIGSEGV and processor.emulate(thread, random):
             processor.restore_handler(thread)
             self._emulated += 1
             if self._emulated < READINGS_MAX:

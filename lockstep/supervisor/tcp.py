@@ -17,6 +17,7 @@ from functools import partial
 from typing import Literal
 
 from sunder.history.capture import Event
+from sunder.lockstep.supervisor import linux
 from sunder.lockstep.supervisor.addresses import Endpoint, InternetSocket
 from sunder.lockstep.supervisor.clock import MS, SECOND
 from sunder.lockstep.supervisor.descriptors import Descriptor, Transfer
@@ -346,7 +347,7 @@ class End:
         except BlockingIOError:
             done = 0
         except OSError:
-            if peer._is_abandoned():
+            if linux.has_hung_up(peer._wire.fileno()):
                 peer._answer_with_reset()
                 self._segments.clear()
                 self._bytes = 0
@@ -378,12 +379,6 @@ class End:
         # A Unix socket is full after a few hundred small writes. A real window takes far more of them.
         if (timeout_ns := self.owner.user_timeout_ns) and self._bytes >= self._window_bytes:
             self._scheduler.call_at(self._scheduler.now_ns + timeout_ns, give_up)
-
-    def _is_abandoned(self) -> bool:
-        """Whether the program has closed its socket, or has shut down both directions."""
-        poller = select.poll()
-        poller.register(self._wire, 0)
-        return bool(poller.poll(0))
 
     def _answer_with_reset(self) -> None:
         self._read()

@@ -192,9 +192,10 @@ class Memory:
 class Tracee:
     """A thread that is stopped, except during the methods that let it run."""
 
-    def __init__(self, tid: int, tracer: Tracer) -> None:
+    def __init__(self, tid: int, tracer: Tracer, memory: Memory) -> None:
         self.tid = tid
         self.tracer = tracer
+        self.memory = memory
         self.registers = (ctypes.c_long * 27)()
         self._address = ctypes.byref(self.registers)
         self.is_before_call = False
@@ -274,12 +275,12 @@ class Tracee:
             self.execute_other(Call.rt_sigsuspend if mask else Call.pause, mask, 8, may_block=True)
         self.answer(result)
 
-    def inject(self, memory: Memory, number: Call, *arguments: int) -> int:
+    def inject(self, number: Call, *arguments: int) -> int:
         """Makes a system call that the program has not asked for. The thread must have just returned from a call."""
         registers, saved = self.registers, self.registers[:]
         mask, everything = ctypes.c_long(), ctypes.c_long(-1)
-        code = memory.read(saved[RIP], 2)
-        memory.write(saved[RIP], b"\x0f\x05")
+        code = self.memory.read(saved[RIP], 2)
+        self.memory.write(saved[RIP], b"\x0f\x05")
         for index, value in zip((RAX, *ARGUMENTS), (number, *arguments), strict=False):
             registers[index] = value
         self.save_registers()
@@ -289,7 +290,7 @@ class Tracee:
         self.finish_call()
         result = registers[RAX]
         ptrace(SETSIGMASK, self.tid, 8, ctypes.byref(mask))
-        memory.write(saved[RIP], code)
+        self.memory.write(saved[RIP], code)
         registers[:] = saved
         self.save_registers()
         return result

@@ -96,11 +96,10 @@ class Control:
 
     def _mend(self) -> DiskAnswer:
         """Ends all faults except a power cut. Only the requests `release` and `lose-unsynced` end a power cut."""
-        hits = self._layer.faults.hits
-        self._layer.faults = Faults()
+        ended, self._layer.faults = self._layer.faults, Faults()
         if not self._layer.power_cut:
             self._layer.release()
-        return DiskAnswer(fired=hits)
+        return DiskAnswer(fired=ended.failed + ended.late + ended.refused)
 
     def _probe(self) -> DiskAnswer:
         layer, faults = self._layer, self._layer.faults

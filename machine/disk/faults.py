@@ -14,10 +14,6 @@ class Faults:
         self.failed = self.late = self.refused = 0
         """The numbers of failed syncs, of delayed syncs, and of requests that were refused for lack of space."""
 
-    @property
-    def hits(self) -> int:
-        return self.failed + self.late + self.refused
-
     def fit(self, content: bytes, old_bytes: int) -> bytes:
         """Returns the part of a write that fits on the disk. Raises OSError (ENOSPC) if nothing fits.
 

@@ -10,6 +10,7 @@ import hashlib
 import math
 import os
 from collections.abc import Container, Iterator
+from dataclasses import dataclass
 from itertools import takewhile
 
 from sunder.machine.disk.file_systems import RENAMED_CONTENT
@@ -68,40 +69,26 @@ class Lost:
             self.beyond_ext4.add(RENAMED_CONTENT)
 
 
+@dataclass(eq=False, slots=True)
 class Write:
     """One write to a file: `new` replaces `old` at `offset`.
 
     If `new` is None, the file is truncated at `offset`. `size` is the size of the file before the change.
     """
 
-    __slots__ = (
-        "has_freed_blocks",
-        "lost",
-        "new",
-        "new_pages",
-        "offset",
-        "old",
-        "size",
-        "synced_pages",
-        "transaction",
-    )
-
-    def __init__(
-        self, offset: int, new: bytes | None, old: bytes, size: int, new_pages: tuple[int, ...] = ()
-    ) -> None:
-        self.offset = offset
-        self.new = new
-        self.old = old
-        self.size = size
-        self.new_pages = new_pages
-        """The pages for which no disk block was allocated before this write."""
-        self.transaction: Transaction | None = None
-        self.has_freed_blocks = False
-        """Whether a sync of later pages has made this truncation durable, except within its own page."""
-        self.lost = False
-        """Whether a failed fsync dropped this write. Reads still return such a write, but it never becomes durable."""
-        self.synced_pages: tuple[int, ...] = ()
-        """The pages that a sync of a range has made durable."""
+    offset: int
+    new: bytes | None
+    old: bytes
+    size: int
+    new_pages: tuple[int, ...] = ()
+    """The pages for which no disk block was allocated before this write."""
+    transaction: Transaction | None = None
+    has_freed_blocks: bool = False
+    """Whether a sync of later pages has made this truncation durable, except within its own page."""
+    lost: bool = False
+    """Whether a failed fsync dropped this write. Reads still return such a write, but it never becomes durable."""
+    synced_pages: tuple[int, ...] = ()
+    """The pages that a sync of a range has made durable."""
 
     @property
     def end(self) -> int:
@@ -449,15 +436,20 @@ def list_pages(offset: int, size: int) -> range:
     return range(offset // PAGE_BYTES, -(-(offset + size) // PAGE_BYTES))
 
 
+def find_data(fd: int, at: int) -> int | None:
+    """Returns the first offset from `at` on that is not in a hole, or None if no data follows."""
+    try:
+        return os.lseek(fd, at, os.SEEK_DATA)
+    except OSError as problem:
+        if problem.errno != errno.ENXIO:
+            raise
+        return None
+
+
 def list_blocks(fd: int, at: int = 0) -> Iterator[tuple[int, bytes]]:
     """Yields each block of a file with its offset, except those in holes and those before `at`."""
-    while True:
-        try:
-            at = os.lseek(fd, at, os.SEEK_DATA) // BLOCK * BLOCK
-        except OSError as problem:
-            if problem.errno == errno.ENXIO:  # no data follows
-                return
-            raise
+    while (start := find_data(fd, at)) is not None:
+        at = start // BLOCK * BLOCK
         yield at, os.pread(fd, BLOCK, at)
         at += BLOCK
 
@@ -484,22 +476,13 @@ def _round_up(offset: int) -> int:
 
 def _has_block(fd: int, page: int) -> bool:
     """Whether a page was written, even if only with zeros."""
-    try:
-        return os.lseek(fd, page * PAGE_BYTES, os.SEEK_DATA) == page * PAGE_BYTES
-    except OSError as problem:
-        if problem.errno != errno.ENXIO:
-            raise
-        return False
+    return find_data(fd, page * PAGE_BYTES) == page * PAGE_BYTES
 
 
 def _find_last_hole(fd: int, at: int) -> int:
     """Returns the offset from which a file has no more data. Databases allocate large files in advance."""
-    try:
-        while True:
-            at = os.lseek(fd, os.lseek(fd, at, os.SEEK_DATA), os.SEEK_HOLE)
-    except OSError as problem:
-        if problem.errno != errno.ENXIO:
-            raise
+    while (start := find_data(fd, at)) is not None:
+        at = os.lseek(fd, start, os.SEEK_HOLE)
     return at
 
 

@@ -57,7 +57,9 @@ class Tree:
     Methods raise OSError, like the system calls.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, notice_copy: NoticeCopy = lambda original, copy: None) -> None:
+        """`notice_copy` is called when a fault has copied a file or directory."""
+        self._notice_copy = notice_copy
         self.rules = RULES[DEFAULT_FILE_SYSTEM]
         self.pending: list[Change] = []
         self.changes = 0
@@ -409,9 +411,6 @@ class Tree:
     def _prepare_damage(self, file: File, offset: int, size: int) -> None:
         """A hook that runs before a fault changes these bytes in place. A subclass can save them here."""
 
-    def _notice_copy(self, original: os.stat_result, copy: os.stat_result) -> None:
-        """A hook that runs when a fault has copied a file or directory. A subclass can pass on what it knows about it."""
-
     def _files(self, *, live: bool) -> Iterator[tuple[str, File]]:
         folders = [("", self.root)]
         while folders:
@@ -572,33 +571,22 @@ def _copy(source: Folder, target: Folder, links: dict[int, File], notice: Notice
     """
     for entry in os.scandir(source.fd):
         with _skipping_changed():
-            status = entry.stat(follow_symlinks=False)
-            _copy_entry(entry.name, status, source, target, links, notice)
-            notice(status, os.lstat(entry.name, dir_fd=target.fd))
-
-
-def _copy_entry(
-    name: str,
-    status: os.stat_result,
-    source: Folder,
-    target: Folder,
-    links: dict[int, File],
-    notice: NoticeCopy,
-) -> None:
-    if stat.S_ISDIR(status.st_mode):
-        folder = _open_folder(name, source)
-        os.mkdir(name, dir_fd=target.fd)
-        made = _open_folder(name, target)
-        _copy(folder, made, links, notice)
-        _copy_attributes(folder, made)
-    elif status.st_ino in links:
-        _link(links[status.st_ino], name, target)
-    elif stat.S_ISREG(status.st_mode):
-        copy = _copy_file(_open_file(name, source), name, target)
-        if status.st_nlink > 1:
-            links[status.st_ino] = copy
-    else:
-        _copy_special(_open_entry(name, source), name, target)
+            name, status = entry.name, entry.stat(follow_symlinks=False)
+            if stat.S_ISDIR(status.st_mode):
+                folder = _open_folder(name, source)
+                os.mkdir(name, dir_fd=target.fd)
+                made = _open_folder(name, target)
+                _copy(folder, made, links, notice)
+                _copy_attributes(folder, made)
+            elif status.st_ino in links:
+                _link(links[status.st_ino], name, target)
+            elif stat.S_ISREG(status.st_mode):
+                copy = _copy_file(_open_file(name, source), name, target)
+                if status.st_nlink > 1:
+                    links[status.st_ino] = copy
+            else:
+                _copy_special(_open_entry(name, source), name, target)
+            notice(status, os.lstat(name, dir_fd=target.fd))
 
 
 def _copy_file(file: File, name: str, target: Folder) -> File:
