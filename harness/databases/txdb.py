@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from functools import cached_property
 from typing import Any, ClassVar, Literal
 
 import msgspec
@@ -196,17 +195,14 @@ class Txdb(Database, Simulated):
     def __init__(self, **chosen: Any) -> None:
         super().__init__(**chosen)
         self.settings = struct_of(TxdbOptions, self.choices.chosen)
+        self.processes: dict[str, TxdbNode] = {}
+        """The latest process of each node."""
 
     def problems(self) -> Iterator[str]:
         if self.settings.clock_uncertainty_seconds and self.settings.isolation != "strict-serializable":
             yield "clock_uncertainty needs the isolation level strict-serializable: leave out one of the two options"
         if self.test.hold_seconds and "lock" not in self.test.workload.name.split(","):
             yield f"the setting hold has no effect in the workload {self.test.workload.name}: leave it out, or use --workload lock"
-
-    @cached_property
-    def processes(self) -> dict[str, TxdbNode]:
-        """The latest process of each node."""
-        return {}
 
     def simulate(self, node: str, nodes: tuple[str, ...], runtime: Runtime) -> SimNode:
         o = self.settings

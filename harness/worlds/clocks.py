@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from sunder.machine.wallclock import MILLION, TRUE, Deviation
-from sunder.nemeses.clock import ClockFault, Drift, ResetClocks, Skew, Strobe
+from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault, Drift, ResetClocks, Skew, Strobe
 from sunder.nemeses.fault import Evidence
 
 WATCH_NS = 200_000_000
@@ -18,6 +18,8 @@ READINGS = 9
 RETRIES = 2
 SLACK_NS = 10_000
 """A safety margin for the uncertainty of clock readings."""
+CLOCK_POLL_NS = 5_000_000
+"""The time between two readings of a simulated clock."""
 
 
 class ClockReading(NamedTuple):
@@ -43,6 +45,13 @@ class ClockReport(msgspec.Struct, frozen=True):
     settings: Deviation = TRUE
     hits: int = 0
     """The number of processes with a changed clock. In the simulator, the number of readings of the changed clock."""
+
+
+def simulate_report(error: Deviation, now_ns: int, *, hits: int) -> ClockReport:
+    """Calculates what a simulated clock would have shown during the last seconds with its current error."""
+    moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_POLL_NS)
+    readings = tuple(ClockReading(at_ns, error.at(at_ns), 0) for at_ns in moments)
+    return ClockReport(readings, settings=error, hits=hits)
 
 
 @dataclass(eq=False)

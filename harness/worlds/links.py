@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from sunder.harness.worlds import link_quality
 from sunder.nemeses.base import Link
 from sunder.nemeses.fault import Evidence
-from sunder.nemeses.network import Impair
+from sunder.nemeses.network import Impair, RestoreLinks
 from sunder.nemeses.partition import Mode, Partition, PartitionFault
 
 ATTEMPTS = 5
@@ -93,14 +93,16 @@ class Impairments:
     """For each link, the last measurement from a time when no link was impaired."""
     active: Impair | None = None
 
-    async def impair(self, fault: Impair) -> Evidence:
+    async def inject(self, fault: Impair | RestoreLinks) -> Evidence:
+        if isinstance(fault, RestoreLinks):
+            return await self._restore()
         before = await self.trains(link_quality.Train(), self.active, frozenset())
         if self.active is None:
             self.healthy |= {link: seen for link, seen in before.items() if not seen.dead}
         healthy = {link: seen if seen.dead else self.healthy.get(link, seen) for link, seen in before.items()}
         return await self._change(fault, fault, before, healthy)
 
-    async def restore(self) -> Evidence:
+    async def _restore(self) -> Evidence:
         """Repairs all links. The evidence describes the links that were impaired."""
         fault = self.active
         before = await self.trains(link_quality.Train(), fault, frozenset()) if fault else {}

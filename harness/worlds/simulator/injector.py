@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass
 from itertools import permutations
 from zlib import crc32
 
 from msgspec.structs import replace
 
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, DatabaseFault, Unsupported, by_others
-from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
+from sunder.harness.worlds.clocks import ClockFaults, ClockReport, simulate_report
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.links import Impairments, PartitionFaults
 from sunder.harness.worlds.processes import Processes, mechanisms
@@ -26,7 +27,7 @@ from sunder.machine.wallclock import Deviation
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
 from sunder.nemeses.client import ClientFault, ClientLinkFault
-from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault
+from sunder.nemeses.clock import ClockFault
 from sunder.nemeses.disk import DiskFault
 from sunder.nemeses.failpoint import FailpointFault
 from sunder.nemeses.first_start import FirstStartFault
@@ -50,43 +51,36 @@ MECHANISMS = {
 
 NO_FAILPOINTS = "the simulator runs no program that could be held at a failpoint: use --world docker"
 
-CLOCK_POLL_NS = 5_000_000
-"""The time between two readings of a clock."""
-
 Probe = dict[str, object]
 
 
+@dataclass(eq=False)
 class FaultInjector:
     """Injects faults into one simulated world."""
 
-    def __init__(
-        self,
-        machines: Mapping[str, Machine],
-        processes: Mapping[str, SimProcess],
-        loop: SimLoop,
-        network: Network,
-        draws: Draws,
-        trace: Trace,
-        now_ns: Callable[[], int],
-    ) -> None:
-        self._machines = machines
-        self._loop = loop
-        self._network = network
-        self._trace = trace
-        self._code = trace.code("fault")
-        self._now_ns = now_ns
-        self._processes = Processes(processes, now_ns)
+    machines: Mapping[str, Machine]
+    processes: Mapping[str, SimProcess]
+    loop: SimLoop
+    network: Network
+    draws: Draws
+    trace: Trace
+    now_ns: Callable[[], int]
+
+    def __post_init__(self) -> None:
+        now_ns = self.now_ns
+        self._code = self.trace.code("fault")
+        self._signals = Processes(self.processes, now_ns)
         self._partitions = PartitionFaults(MECHANISMS["partition"], now_ns, self._cut, self._carrying)
-        healthy = {link: Quality(1) for link in permutations(machines, 2)}
+        healthy = {link: Quality(1) for link in permutations(self.machines, 2)}
         self._impairments = Impairments(MECHANISMS["network"], now_ns, self._impair, self._trains, healthy)
         self._clocks = ClockFaults(MECHANISMS["clock"], now_ns, self._read_clocks, self._set_clocks)
         self._disks = DiskFaults(
-            processes,
+            self.processes,
             self._ask_disk,
             MECHANISMS,
             now_ns,
-            draws.below,
-            lambda: moment(loop.now_ns),
+            self.draws.below,
+            lambda: moment(self.loop.now_ns),
             write_delay_ns=4_000_000,
             must_lose_writes=True,
             effect_ns_max=600_000_000,
@@ -94,19 +88,19 @@ class FaultInjector:
 
     async def inject(self, fault: faults.Action) -> faults.Evidence:
         """Injects a fault. Raises Unsupported if the simulator does not support it."""
-        assert set(nodes_in(fault)) <= self._machines.keys(), fault
-        await self._loop.sleep(0)
-        self._trace.add((self._loop.now_ns, self._code, repr(fault).encode()))
-        self._trace.flush()
+        assert set(nodes_in(fault)) <= self.machines.keys(), fault
+        await self.loop.sleep(0)
+        self.trace.add((self.loop.now_ns, self._code, repr(fault).encode()))
+        self.trace.flush()
         if isinstance(fault, faults.Restart) and fault.upgraded:
             raise Unsupported("the simulator runs one version of the store: use real nodes for upgrades")
         if isinstance(fault, faults.NewAddress) or (isinstance(fault, faults.Restart) and fault.new_address):
             raise Unsupported(FIXED_ADDRESSES)
         if isinstance(fault, ProcessFault):
-            return await self._processes.inject(fault)
+            return await self._signals.inject(fault)
         if isinstance(fault, ClockFault):
             resets = isinstance(fault, faults.ResetClocks)
-            return await self._clocks.inject(fault, tuple(self._machines) if resets else nodes_in(fault))
+            return await self._clocks.inject(fault, tuple(self.machines) if resets else nodes_in(fault))
         if isinstance(fault, faults.Damage):
             raise Unsupported("the simulator damages only random places: use the fault `rot`, or real nodes")
         if isinstance(fault, FailpointFault | FirstStartFault):
@@ -121,54 +115,48 @@ class FaultInjector:
         match fault:
             case faults.Partition() | faults.HealPartition():
                 return await self._partitions.inject(fault)
-            case faults.Impair():
-                return await self._impairments.impair(fault)
-            case faults.RestoreLinks():
-                return await self._impairments.restore()
+            case faults.Impair() | faults.RestoreLinks():
+                return await self._impairments.inject(fault)
             case faults.ResetConnections(links):
-                broken, lost = self._network.reset(links)
+                broken, lost = self.network.reset(links)
                 after: Probe = {"connections broken": broken, "frames lost": lost}
-                now_ns = self._now_ns()
+                now_ns = self.now_ns()
                 return faults.Evidence(broken > 0, MECHANISMS["network"], now_ns, now_ns, {}, after, broken)
 
     # Clocks
 
     async def _set_clocks(self, settings: dict[str, Deviation]) -> None:
         for name, deviation in settings.items():
-            self._machines[name].deviation = deviation
-            self._machines[name].skewed_readings = 0
+            self.machines[name].deviation = deviation
+            self.machines[name].skewed_readings = 0
 
     async def _read_clocks(self, names: Iterable[str]) -> dict[str, ClockReport]:
-        """Calculates what these clocks would have shown during the last seconds with their current errors."""
-        now_ns = self._loop.now_ns
-        moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_POLL_NS)
-
-        def report(machine: Machine) -> ClockReport:
-            readings = tuple(ClockReading(at_ns, machine.deviation.at(at_ns), 0) for at_ns in moments)
-            return ClockReport(readings, settings=machine.deviation, hits=machine.skewed_readings)
-
-        return {name: report(self._machines[name]) for name in names}
+        machines = (self.machines[name] for name in names)
+        return {
+            each.name: simulate_report(each.deviation, self.loop.now_ns, hits=each.skewed_readings)
+            for each in machines
+        }
 
     # Links
 
     async def _carrying(self, _expected_lost: Collection[Link]) -> dict[Link, bool]:
-        return {link: self._network.carries(*link) for link in permutations(self._machines, 2)}
+        return {link: self.network.carries(*link) for link in permutations(self.machines, 2)}
 
     async def _cut(self, blocked: frozenset[Link], mode: Mode) -> int:
-        fired, self._network.hit = self._network.hit, 0
-        self._network.partition(blocked, "reject" if mode == "reject" else "drop")
+        fired, self.network.hit = self.network.hit, 0
+        self.network.partition(blocked, "reject" if mode == "reject" else "drop")
         return fired
 
     async def _impair(self, fault: faults.Impair | None) -> Counter[str]:
-        return self._network.impair(fault)
+        return self.network.impair(fault)
 
     async def _trains(self, sent: Train, _fault: object, _dead: object) -> dict[Link, Quality]:
-        return self._network.trains(sent)
+        return self.network.trains(sent)
 
     # Disks
 
     async def _ask_disk(self, node: str, request: DiskRequest) -> DiskAnswer:
-        machine, now_ns = self._machines[node], self._loop.now_ns
+        machine, now_ns = self.machines[node], self.loop.now_ns
         platter = machine.platter
         match request.do:
             case "digests":
@@ -181,7 +169,7 @@ class FaultInjector:
                 written_back = request.written_back and platter.count_unsynced() > 1
                 machine.lost_at_death = platter.power_loss(now_ns, written_back=written_back)
                 machine.booted_ns = now_ns
-                if (capture := self._trace.capture) and machine.lost_at_death:
+                if (capture := self.trace.capture) and machine.lost_at_death:
                     capture.note(
                         now_ns,
                         node,

@@ -111,12 +111,12 @@ class SimLoop(asyncio.BaseEventLoop):
     # For the simulator
 
     def call_at_ns(
-        self, when_ns: int, fn: Callable[..., object], *args: Any, gate: Gate | None = None
+        self, when_ns: int, fn: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
         """Calls `fn` at this time, or immediately if the time has passed. The returned handle can cancel the call."""
         when_ns = max(when_ns, self.now_ns)
-        handle = Handle(when_ns, fn, args)
-        heappush(self.heap, (when_ns, self.sequence(), handle, None, gate))
+        handle = Handle(when_ns, fn, args, context)
+        heappush(self.heap, (when_ns, self.sequence(), handle, None, None))
         return handle
 
     def post_ns(self, when_ns: int, fn: Callable[..., object], *args: Any, gate: Gate | None = None) -> None:
@@ -250,19 +250,12 @@ class SimLoop(asyncio.BaseEventLoop):
     def call_later(  # pyright: ignore[reportIncompatibleMethodOverride] # as above
         self, delay: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
-        return self._timer(self.now_ns + round(delay * 1e9), callback, args, context)
+        return self.call_at_ns(self.now_ns + round(delay * 1e9), callback, *args, context=context)
 
     def call_at(  # pyright: ignore[reportIncompatibleMethodOverride] # as above
         self, when: float, callback: Callable[..., object], *args: Any, context: Context | None = None
     ) -> Handle:
-        return self._timer(round(when * 1e9), callback, args, context)
-
-    def _timer(
-        self, when_ns: int, fn: Callable[..., object], args: tuple[Any, ...], context: Context | None
-    ) -> Handle:
-        handle = Handle(max(when_ns, self.now_ns), fn, args, context)
-        heappush(self.heap, (handle.when_ns, self.sequence(), handle, None, None))
-        return handle
+        return self.call_at_ns(round(when * 1e9), callback, *args, context=context)
 
     def _run_once(self) -> None:
         """Runs until the main task is done. Called by asyncio's `run_until_complete`."""

@@ -15,7 +15,7 @@ from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.network import Network, SimNet
 from sunder.harness.worlds.simulator.trace import Trace
 from sunder.history.capture import Event
-from sunder.machine.draws import Draws, Latencies, moment
+from sunder.machine.draws import Draws, Latencies, moment, table_of
 from sunder.machine.wallclock import TRUE
 from sunder.store import steps
 from sunder.store.api import format_traceback
@@ -24,6 +24,9 @@ from sunder.store.runtime import Runtime
 
 EPOCH_NS = 1_767_225_600_000_000_000
 """The true time at the start of every simulation: 2026-01-01T00:00:00Z."""
+
+CLIENT_NS = table_of(((0, 200_000), (950, 600_000), (1000, 1_000_000)))
+"""How long a message between a client and a node takes, in each direction. Faults do not change this."""
 
 TIMER_NS_MIN = 1_000
 """The minimum duration of a timer. Without a minimum, simulated time would stand still while a loop repeatedly sleeps
@@ -76,7 +79,7 @@ class Call(msgspec.Struct, eq=False):
 class Machine:
     """The machine of one node. Its disk, wall clock and log remain when a process exits."""
 
-    def __init__(self, name: str, loop: SimLoop, draws: Draws) -> None:
+    def __init__(self, name: str, draws: Draws) -> None:
         self.name = name
         self.platter = Platter(name, draws)
         self.snapshot: dict[str, bytes] = {}
@@ -92,6 +95,9 @@ class Machine:
         self.resumed_ns = -1
         """The time at which a paused process last resumed, or -1."""
         self.log_lines: list[tuple[int, str]] = []
+        self.request_ns = Latencies(draws.seed, CLIENT_NS, "request", name)
+        self.response_ns = Latencies(draws.seed, CLIENT_NS, "response", name)
+        """The delays of requests and of responses. They are the same for all clients."""
 
         self.process: SimRuntime | None = None
         self.node: SimNode | None = None
@@ -108,20 +114,12 @@ class Machine:
         After a power loss, this is the number of lost writes and file names instead.
         """
         self.dead_processes: list[SimRuntime] = []
-        self._loop = loop
 
     @property
     def state(self) -> Literal["running", "paused", "dead"]:
         if self.process is None:
             return "dead"
         return "running" if self.process.gate.open else "paused"
-
-    def log(self, text: str) -> None:
-        self.log_lines.append((self._loop.now_ns, text))
-
-    def wall_ns(self) -> int:
-        now_ns = self._loop.now_ns
-        return EPOCH_NS + now_ns + self.deviation.at(now_ns)
 
 
 class SimClock:
@@ -215,7 +213,7 @@ class SimRuntime:
 
     def log(self, text: str) -> None:
         if not self.gate.shut:
-            self._machine.log(text)
+            self._machine.log_lines.append((self._loop.now_ns, text))
 
     def check_invariant(self, invariant: Invariant) -> None:
         if not self.gate.shut:
@@ -241,22 +239,14 @@ class SimRuntime:
 class SimTransport:
     """One client's connection to one node. Implements sunder.harness.core.spec.transport.Transport."""
 
-    def __init__(
-        self,
-        loop: SimLoop,
-        trace: Trace,
-        machine: Machine,
-        latencies: tuple[Latencies, Latencies],
-        client: str,
-    ) -> None:
-        """`latencies` contains the delays of requests and the delays of responses."""
+    def __init__(self, loop: SimLoop, trace: Trace, machine: Machine, client: str) -> None:
         self._machine = machine
         self._loop = loop
         self._trace = trace
         self._busy = False
         self._closed = False
         self._code = trace.code(f"http {client}>{machine.name}")
-        self._request_ns, self._response_ns = latencies
+        self._request_ns, self._response_ns = machine.request_ns, machine.response_ns
 
     async def request(self, payload: bytes, timeout_ns: int) -> bytes:
         assert not self._closed, "this transport is closed"

@@ -44,14 +44,11 @@ from sunder.history.cluster_state import EXITED, Clock, ClusterState, Process
 from sunder.history.generator import NEVER
 from sunder.history.recorder import Recorder
 from sunder.history.stored import without_gc
-from sunder.machine.draws import Draws, Latencies, table_of
+from sunder.machine.draws import Draws
 from sunder.machine.links import Train
 from sunder.nemeses.client import ClientFault, ClientLinkFault
 from sunder.nemeses.fault import Action, Evidence
 from sunder.store.invariants import Invariant
-
-CLIENT_NS = table_of(((0, 200_000), (950, 600_000), (1000, 1_000_000)))
-"""How long a message between a client and a node takes, in each direction. Faults do not change this."""
 
 PROBE = Train(packets=20)
 """The test packets with which `cluster_state` examines each link. The simulator only calculates which of them would
@@ -183,7 +180,7 @@ class SimWorld:
         self.started_ns = 0
         """The simulated time at which the run began."""
         draws = Draws(seed, "world")
-        self.machines = {name: Machine(name, self.loop, draws) for name in nodes}
+        self.machines = {name: Machine(name, draws) for name in nodes}
         self.network = network = Network(self.loop, nodes, draws, self.trace, jitter_ns)
         self.reachability = Reachability(self.machines, network, lambda: self.loop.now_ns)
         self.watcher = watch(self)
@@ -205,11 +202,6 @@ class SimWorld:
         self._faults = FaultInjector(
             self.machines, self._processes, self.loop, network, draws, self.trace, self.now_ns
         )
-        self._client_latencies = {
-            n: (Latencies(seed, CLIENT_NS, "request", n), Latencies(seed, CLIENT_NS, "response", n))
-            for n in nodes
-        }
-        """The delays of requests and the delays of responses, for each node. They are the same for all clients."""
         self.errors: list[str] = []
         """Errors in the checks of invariants."""
         self._ran = False
@@ -263,7 +255,7 @@ class SimWorld:
         return node, 0
 
     def transport(self, node: str, *, client: str) -> Transport:
-        plain = SimTransport(self.loop, self.trace, self.machines[node], self._client_latencies[node], client)
+        plain = SimTransport(self.loop, self.trace, self.machines[node], client)
         return self._clients.wrap(plain, node, int(client)) if self._clients and client.isdecimal() else plain
 
     def open_pool(self, output: object) -> None: ...

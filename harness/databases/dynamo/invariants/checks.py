@@ -8,7 +8,7 @@ A check changes nothing in the run. If a fault may have destroyed copies a momen
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable
 from itertools import islice
 from typing import cast
 
@@ -22,8 +22,7 @@ from sunder.harness.databases.dynamo.invariants.copies import (
     setting,
 )
 from sunder.harness.databases.dynamo.invariants.horizons import KEYS_MAX, Horizons
-from sunder.harness.worlds.simulator.reachability import Reachability
-from sunder.harness.worlds.simulator.runtime import Machine
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history import plural
 from sunder.store import invariants, versions
 from sunder.store.node import Node
@@ -78,15 +77,13 @@ class Written(msgspec.Struct, frozen=True):
 class Invariants:
     """Checks the invariants of all nodes in one simulated world."""
 
-    def __init__(
-        self, machines: Mapping[str, Machine], reachability: Reachability, now_ns: Callable[[], int]
-    ) -> None:
-        self._machines = machines
-        self._reachability = reachability
-        self._now_ns = now_ns
+    def __init__(self, world: SimWorld) -> None:
+        self._machines = machines = world.machines
+        self._reachability = world.reachability
+        self._now_ns = lambda: world.loop.now_ns
         self._copies = Copies(machines)
-        self._nodes = self._copies.nodes
-        self._horizons = Horizons(machines, self._nodes)
+        self.nodes = self._copies.nodes
+        self._horizons = Horizons(machines, self.nodes)
         self.report: Callable[[Broken], None] = lambda broken: None
         """A function that is called for each broken invariant."""
         self._reported = Counter[str]()
@@ -131,10 +128,6 @@ class Invariants:
         if self._horizons.is_due(self._now_ns()):
             self._horizons_shown()
 
-    def close(self) -> None:
-        """Releases the nodes, so that their memory can be freed."""
-        self._nodes.clear()
-
     # Requests
 
     def _check_write(self, name: str, write: invariants.Acknowledged) -> None:
@@ -142,7 +135,7 @@ class Invariants:
         for them.
         """
         self._succeeded += 1
-        node, key, record = self._nodes[name], write.key, write.record
+        node, key, record = self.nodes[name], write.key, write.record
         query = write.request.query
         w, pw = (int(query.get(quorum) or setting(node, key, quorum)) for quorum in ("w", "pw"))
         value = [v for v in record.versions if not v.deleted and v.body == write.request.body]
@@ -185,7 +178,7 @@ class Invariants:
     def _check_read(self, name: str, read: invariants.Answered) -> None:
         """If read repair is blocking, R nodes have the result or a newer value."""
         self._succeeded += 1
-        node, key, record = self._nodes[name], read.key, read.record
+        node, key, record = self.nodes[name], read.key, read.record
         if not record.versions or setting(node, key, "read_repair") != "blocking":
             return
         r = int(read.request.query.get("r") or setting(node, key, "r"))
@@ -204,7 +197,7 @@ class Invariants:
 
     def _check_failure(self, name: str, failed: invariants.Failed) -> None:
         """A request should rarely fail if its coordinator could reach enough nodes for the whole time."""
-        node, key, query = self._nodes[name], failed.key, failed.request.query
+        node, key, query = self.nodes[name], failed.key, failed.request.query
         config, reads = node.config, failed.request.method == "GET"
         timeout_ms = int(query.get("timeout_ms") or config.request_timeout_ms)
         # These failures are not bugs: after a membership change, nodes may refuse requests, and with a short timeout,
@@ -229,9 +222,7 @@ class Invariants:
         self._needless += 1
         allowed = NEEDLESS_MAX + self._succeeded // SUCCESSES_PER_FAILURE
         if self._needless > allowed and not self._reported["needless-failures"]:
-            self._report_broken(
-                "needless-failures", name, None, (), f"{plural.count(self._needless, 'request')}"
-            )
+            self._report_broken("needless-failures", name, None, (), plural.count(self._needless, "request"))
 
     def _has_held(self, nodes: Collection[str], key: bytes, since_ns: int) -> bool:
         """Whether one of the nodes has a write of the key, and a check already saw it there before `since_ns`.
@@ -254,12 +245,12 @@ class Invariants:
         """
         target, key, record = hint.target, hint.key, versions.decode(hint.record)
         self._deleted_ns[key] = self._now_ns()
-        if self._nodes[name].hints.frozen or self._copies.has(target, key, record):
+        if self.nodes[name].hints.frozen or self._copies.has(target, key, record):
             return
         if self._copies.hinting(target, key, record):
             return
         without = target
-        for view in self._nodes.values():
+        for view in self.nodes.values():
             members = view.ring.state.members
             current = {
                 primary for group in find_primaries(view, key) for primary in group if primary in members
@@ -276,14 +267,14 @@ class Invariants:
                 return
             without = unserved[0]
         if not self._may_be_destroyed(name):
-            held = self._nodes[without].replica.record(key)
-            lost = missing(self._nodes[name], key, held, record)
+            held = self.nodes[without].replica.record(key)
+            lost = missing(self.nodes[name], key, held, record)
             why = "has neither this value nor a newer one" if lost else "has not synced it to its disk yet"
             self._report_broken("lost-hint", name, key, lost or record.versions, f"{without} {why}")
 
     def _check_fetch(self, name: str) -> None:
         """A new primary replica has each write that W old primary replicas had before the membership change."""
-        node = self._nodes[name]
+        node = self.nodes[name]
         for key, writes in self._written.items() if not self._is_excused(name) else ():
             old, new = (*find_primaries(node, key), ())[:2]
             for written in writes if name in new and name not in old else ():
@@ -298,7 +289,7 @@ class Invariants:
 
     def _copy_deleted(self, name: str, copy: invariants.CopyDeleted) -> None:
         """Each acknowledged write of the key still has W copies on the members. Hints count as copies."""
-        node, key = self._nodes[name], copy.key
+        node, key = self.nodes[name], copy.key
         self._deleted_ns[key] = self._now_ns()
         for written in self._written.get(key, ()) if not node.hints.frozen else ():
             values = tuple(v for v in written.record.versions if not v.deleted)
@@ -309,7 +300,7 @@ class Invariants:
 
     def _tombstone_removed(self, name: str, removed: invariants.TombstoneRemoved) -> None:
         """No member has a value that the tombstone had replaced."""
-        node, key, tombstone = self._nodes[name], removed.key, versions.decode(removed.record)
+        node, key, tombstone = self.nodes[name], removed.key, versions.decode(removed.record)
         self._horizons.forget(key)
         self._deleted_ns[key] = self._now_ns()
         self._written[key] = [
@@ -321,7 +312,7 @@ class Invariants:
             return
         replaced = versions.counters(tombstone.clock)
         for other in node.ring.nodes:
-            held = self._nodes[other]
+            held = self.nodes[other]
             found = (*held.replica.record(key).versions, *(held.hints.record(key) or EMPTY).versions)
             old = [v for v in found if not v.deleted and v.counter <= replaced.get(v.actor, 0)]
             if old:
@@ -330,7 +321,7 @@ class Invariants:
 
     def _clock_shortened(self, name: str, clock: invariants.ClockShortened) -> None:
         """The shortened vector clock still has as many entries as allowed, including those of all current values."""
-        record, most = clock.record, self._nodes[name].config.clock_entries_max
+        record, most = clock.record, self.nodes[name].config.clock_entries_max
         entries = {actor for actor, _, _ in record.clock}
         needed = [version for version in record.versions if version.actor not in entries]
         if needed:
@@ -351,7 +342,7 @@ class Invariants:
 
     def _disk_checked(self, name: str) -> None:
         """All damage from before the previous disk check has been repaired."""
-        node, damaged_ns = self._nodes[name], self._machines[name].damaged_ns
+        node, damaged_ns = self.nodes[name], self._machines[name].damaged_ns
         before_ns, self._checked_ns[name] = self._checked_ns.get(name, -1), self._now_ns()
         for segment in node.log.segments[:-1] if 0 <= damaged_ns < before_ns else ():
             if None in payloads(node.runtime.disk, segment.name, segment.size):
@@ -362,7 +353,7 @@ class Invariants:
         """The node has the same records and hints as before the restart, except those that were not durable yet."""
         machine, now_ns = self._machines[name], self._now_ns()
         new = cast("Node", machine.node)
-        old, self._nodes[name] = self._nodes.get(name), new
+        old, self.nodes[name] = self.nodes.get(name), new
         since_ns, self._recovered_ns[name] = self._recovered_ns.get(name, now_ns), now_ns
         self._checked_ns.pop(name, None)
         self._reachability.note_change()
@@ -399,7 +390,7 @@ class Invariants:
     def _is_excused(self, maker: str) -> bool:
         """Whether a replaced node or a destroyed disk may explain missing copies."""
         paused = self._has_resumed(maker)
-        rings = [node.ring.state for node in self._nodes.values()]
+        rings = [node.ring.state for node in self.nodes.values()]
         return any(ring.dead or (paused and ring.replaced) for ring in rings) or self._may_be_destroyed(maker)
 
     def _may_be_destroyed(self, maker: str) -> bool:

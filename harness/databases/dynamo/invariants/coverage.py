@@ -3,13 +3,11 @@
 Many bugs need two unusual things at once, such as a compaction during a membership change.
 """
 
-from collections.abc import Mapping
 from itertools import combinations
 from operator import attrgetter
 from typing import cast
 
-from sunder.harness.worlds.simulator.network import Network
-from sunder.harness.worlds.simulator.runtime import Machine
+from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.machine.wallclock import TRUE
 from sunder.store import invariants
 from sunder.store.log import MERGE
@@ -48,9 +46,9 @@ _IMPAIRMENT, _BLOCKED = attrgetter("impairment"), attrgetter("blocked")
 class Coverage:
     """Records the coverage of one run."""
 
-    def __init__(self, machines: Mapping[str, Machine], network: Network) -> None:
-        self._machines = machines
-        self._network = network
+    def __init__(self, world: SimWorld) -> None:
+        self._machines = world.machines
+        self._network = world.network
         self._events: set[type[invariants.Invariant]] = set()
         self._conditions: set[tuple[bool, ...]] = set()
 

@@ -18,13 +18,11 @@ from sunder.store.node import Node
 
 class StoreWatcher(Watcher):
     def __init__(self, world: SimWorld) -> None:
-        self.invariants = Invariants(world.machines, world.reachability, lambda: world.loop.now_ns)
-        self._coverage = Coverage(world.machines, world.network)
+        self.invariants = Invariants(world)
+        self._coverage = Coverage(world)
         self._checked = Counter[str]()
         self._recorder: Recorder | None = None
         self._machines = world.machines
-        self._started: dict[str, Node] = {}
-        """For each machine, the latest node that has read its log."""
         self._claimant = ""
         """The node whose invariant is being checked."""
 
@@ -59,7 +57,7 @@ class StoreWatcher(Watcher):
 
     def _note_start(self, name: str) -> None:
         new = cast("Node", self._machines[name].node)
-        old, self._started[name] = self._started.get(name), new
+        old = self.invariants.nodes.get(name)
         before, after = dict(old.replica.items() if old else ()), dict(new.replica.items())
         records = {key: after.get(key, b"") for key in before | after if before.get(key) != after.get(key)}
         self._note(name, steps.Started(records, new.hints.pending(), new.config.token_ranges))
@@ -72,5 +70,5 @@ class StoreWatcher(Watcher):
         return self._coverage.list_reached()
 
     def close(self) -> None:
-        self.invariants.close()
-        self._started.clear()
+        """Releases the nodes, so that their memory can be freed."""
+        self.invariants.nodes.clear()

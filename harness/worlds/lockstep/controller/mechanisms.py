@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from itertools import count, permutations, product
 
-from sunder.harness.worlds.clocks import ClockFaults, ClockReading, ClockReport
+from sunder.harness.worlds.clocks import ClockFaults, ClockReport, simulate_report
 from sunder.harness.worlds.disks import DiskFaults
 from sunder.harness.worlds.links import Impairments, PartitionFaults
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS
@@ -25,13 +25,11 @@ from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
 from sunder.machine.links import Quality, Train
 from sunder.machine.wallclock import Deviation
 from sunder.nemeses.base import Link
-from sunder.nemeses.clock import STROBE_NS_MAX, ClockFault, ResetClocks
+from sunder.nemeses.clock import ClockFault, ResetClocks
 from sunder.nemeses.fault import Evidence, HealPartition, Partition
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import Mode
 from sunder.nemeses.target import nodes_in
-
-CLOCK_POLL_NS = 5_000_000
 
 
 class _Simulated(Mechanism):
@@ -56,10 +54,8 @@ class SimulatedLinks(_Simulated):
         match fault:
             case Partition() | HealPartition():
                 return await self._partitions.inject(fault)
-            case Impair():
-                return await self._impairments.impair(fault)
-            case RestoreLinks():
-                return await self._impairments.restore()
+            case Impair() | RestoreLinks():
+                return await self._impairments.inject(fault)
             case ResetConnections(links):
                 broken, now_ns = supervisor.reset_connections(links), self.now_ns()
                 return Evidence(
@@ -99,15 +95,10 @@ class SimulatedClocks(_Simulated):
             supervisor.set_clock(name, deviation)
 
     async def _read_clocks(self, names: Iterable[str]) -> dict[str, ClockReport]:
-        """Calculates what these clocks would have shown during the last seconds with their current errors."""
         now_ns, reports = time.monotonic_ns(), dict[str, ClockReport]()
         for name in names:
             error = supervisor.read_clock(name)
-            moments = range(now_ns - STROBE_NS_MAX, now_ns + 1, CLOCK_POLL_NS)
-            readings = tuple(ClockReading(at_ns, error.at(at_ns), 0) for at_ns in moments)
-            reports[name] = ClockReport(
-                readings, settings=error, hits=await self.nodes[name].state() != "dead"
-            )
+            reports[name] = simulate_report(error, now_ns, hits=await self.nodes[name].state() != "dead")
         return reports
 
 

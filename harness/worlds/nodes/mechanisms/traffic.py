@@ -83,10 +83,8 @@ class Traffic(Firewall):
 
     async def inject(self, fault: NetworkFault) -> Evidence:
         match fault:
-            case Impair():
-                return await self._impairments.impair(fault)
-            case RestoreLinks():
-                return await self._impairments.restore()
+            case Impair() | RestoreLinks():
+                return await self._impairments.inject(fault)
             case ResetConnections(links):
                 return await self._reset(links)
 

@@ -55,7 +55,7 @@ def run_with_truth(settings: Settings) -> tuple[Result, Truth]:
     run, note = SimWorld.run, SimRuntime.note
 
     def look(at_ns: int, key: bytes) -> None:
-        nodes: dict[str, Any] = cast("Any", worlds[0].watcher).invariants._nodes
+        nodes: dict[str, Any] = cast("Any", worlds[0].watcher).invariants.nodes
         state = {
             name: Held(
                 node.replica.load(key),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+from heapq import heappush
 from typing import Any
 
 import pytest
 
-from sunder.harness.worlds.simulator.loop import Gate, SimLoop
+from sunder.harness.worlds.simulator.loop import Gate, Handle, SimLoop
 
 
 def run(coroutine: Any) -> Any:
@@ -91,7 +92,8 @@ def test_a_paused_process_receives_its_events_in_order() -> None:
     fired: list[str] = []
     for when, name in ((1, "a"), (2, "b"), (5, "same instant as the release"), (6, "later")):
         loop.post_ns(when, fired.append, name, gate=gate)
-    off = loop.call_at_ns(3, fired.append, "called off while it waited", gate=gate)
+    off = Handle(3, fired.append, ("called off while it waited",))
+    heappush(loop.heap, (3, loop.sequence(), off, None, gate))
     gate.open = False
     loop.post_ns(4, off.cancel)
     # The release was scheduled last. So the other event at the same time already waits when the process is released.
