@@ -84,11 +84,6 @@ def name_error(error: Any) -> str:
     return " ".join(words[:8] + codes[:1])
 
 
-def name_failure(call: Call, answer: Answer) -> str:
-    """Returns the statement that accepts the error of a call."""
-    return f"{call.method} fails: {name_error(answer.value)}"
-
-
 Answers = dict[int, Answer]
 """The answer of each call that was made, by its number."""
 

@@ -599,7 +599,7 @@ def _prove_coverage(
         [seen.case.calls[i].method for i in seen.case.in_burst if seen.answers.get(i, Answer()).is_sent]
         for seen, _, _ in tested
     )
-    sent = {_sort(a, b) for methods in bursts for a, b in combinations(methods, 2)}
+    sent = {pair for methods in bursts for pair in combinations(sorted(methods), 2)}
     wanted = _list_pairs(declared)
     if missing := [pair for pair in wanted if pair not in sent]:
         unsent = Counter((name, str(a.value)) for name, a in made if name in missing[0] and not a.is_sent)
@@ -633,7 +633,7 @@ def _count_pairs(judged: Sequence[Seen]) -> Counter[tuple[str, str]]:
     found = Counter[tuple[str, str]]()
     for each in judged:
         methods = [each.case.calls[i].method for i in each.case.in_burst if i in each.compared[0]]
-        found.update({_sort(a, b) for a, b in combinations(methods, 2)})
+        found.update({*combinations(sorted(methods), 2)})
     return found
 
 
@@ -661,10 +661,6 @@ def _list_loose_fields(known: Specification) -> list[str]:
             path.lstrip(".") if path and shared[path] > 1 else method + path for method, path in loose
         )
     ]
-
-
-def _sort(a: str, b: str) -> tuple[str, str]:
-    return (a, b) if a <= b else (b, a)
 
 
 def _name_some(names: Sequence[str]) -> str:

@@ -16,7 +16,6 @@ from sunder.harness.plugins.api.cases import (
     SerialRun,
     list_orders,
     name_error,
-    name_failure,
 )
 from sunder.harness.plugins.api.variation import Leaf, Pair, Raised, Variation, list_sent_texts, may_vary
 
@@ -54,7 +53,8 @@ class Failure(NamedTuple):
 
     @property
     def statement(self) -> str:
-        return name_failure(self.seen.case.calls[self.call], self.answer)
+        """The statement that accepts this error."""
+        return f"{self.seen.case.calls[self.call].method} fails: {name_error(self.answer.value)}"
 
     @property
     def may_have_expired(self) -> bool:

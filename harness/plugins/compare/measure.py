@@ -11,12 +11,11 @@ import msgspec
 
 from sunder.checkers.health.faults import faults_without_effect
 from sunder.history import plural
+from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.steps import find_injection
 from sunder.workloads.set import KEY
-
-SECOND_NS = 1_000_000_000
 
 
 class Unmeasured(Exception):
@@ -273,15 +272,15 @@ def sides(cut: Operation, nodes: Collection[str]) -> list[tuple[str, ...]]:
 def _side(history: History, cut: Window, nodes: tuple[str, ...], kept: frozenset[Any]) -> Side:
     requests = [op for op in _requests(history) if op.node in nodes]
     during = [op for op in requests if cut.contains(op.invoke.time)]
-    seconds = [Second()] * (max(op.invoke.time for op in _requests(history)) // SECOND_NS + 1)
+    seconds = [Second()] * (max(op.invoke.time for op in _requests(history)) // SECOND + 1)
     for op in requests:
-        last = min(op.end_ns // SECOND_NS, len(seconds) - 1)
+        last = min(op.end_ns // SECOND, len(seconds) - 1)
         if _is_answered(op):
             wrote = op.f == "add" and op.type == "ok"
             seconds[last] += Second(1, 1, wrote, wrote and op.value not in kept)
             continue
         # An unanswered request counts in every second in which its client waited.
-        for second in range(min(op.invoke.time // SECOND_NS, last), last + 1):
+        for second in range(min(op.invoke.time // SECOND, last), last + 1):
             seconds[second] += Second(requests=1)
     return Side(
         nodes=nodes,

@@ -34,20 +34,17 @@ def export(path: Path, edn: bool, key: str | None, output: Path | None, allowed:
     if not edn:
         raise UsageError("choose a format: add --edn")
     with allowed.memory():
-        return _export(history_file(path), key, output)
-
-
-def _export(file: Path, key: str | None, output: Path | None) -> int:
-    try:
-        exported = formats.edn(read_history(file).history, key)
-    except Malformed as problem:
-        raise UsageError(f"{file} cannot be exported: {problem}") from None
-    if output is None:
-        for line in exported.lines:
-            screen.out(line)
-    else:
-        with writing(output), output.open("x", encoding="utf-8") as target:
-            target.writelines(f"{line}\n" for line in exported.lines)
+        file = history_file(path)
+        try:
+            exported = formats.edn(read_history(file).history, key)
+        except Malformed as problem:
+            raise UsageError(f"{file} cannot be exported: {problem}") from None
+        if output is None:
+            for line in exported.lines:
+                screen.out(line)
+        else:
+            with writing(output), output.open("x", encoding="utf-8") as target:
+                target.writelines(f"{line}\n" for line in exported.lines)
     for remark in exported.remarks:
         screen.note(remark)
     screen.note(f"to check the exported history, use the model {exported.model}")

@@ -53,8 +53,9 @@ _BETWEEN = re.compile(rb"\}\s*\n\s*\{")
 
 def read_porcupine_json(body: bytes) -> Events:
     """Reads the events of a file. Raises Malformed if the file is damaged."""
+    array = body if body.lstrip().startswith(b"[") else b"[" + _BETWEEN.sub(b"},{", body) + b"]"
     try:
-        rows = _rows(body)
+        rows = _ARRAY.decode(array)
     except UNDECODABLE as problem:
         raise Malformed(
             f"this is not a list of Porcupine operations ({describe_decoding_error(problem)}); "
@@ -76,12 +77,6 @@ def read_porcupine_json(body: bytes) -> Events:
         events.append(clients[number], kind, f, shown, int(time), key=key, **more)
         events.dropped.update(map(field, other))
     return events
-
-
-def _rows(body: bytes) -> list[PorcupineRow]:
-    if body.lstrip().startswith(b"["):
-        return _ARRAY.decode(body)
-    return _ARRAY.decode(b"[" + _BETWEEN.sub(b"},{", body) + b"]")
 
 
 def _read_action(row: PorcupineRow, number: int) -> _Action:

@@ -277,15 +277,11 @@ class Cluster:
 
     def start(self, pod: str, container: str, command: Sequence[str]) -> socket.socket:
         """Starts a command in a container. Returns a socket for its standard input and output (not standard error)."""
-        options = {
-            "container": container,
-            "command": [*command],
-            "stdin": True,
-            "stdout": True,
-            "stderr": False,
-        }
+        running = self._stream(
+            "exec", pod, container=container, command=[*command], stdin=True, stdout=True, stderr=False
+        )
         ours, theirs = socket.socketpair()
-        _pass_on(self._stream("exec", pod, **options).sock, theirs, 1)
+        _pass_on(running.sock, theirs, 1)
         return ours
 
     def forward(self, client: socket.socket, pod: str, port: int) -> None:

@@ -25,8 +25,6 @@ def role(namespace: str, account: str, manifest: Path | None) -> int:
         sunder role --namespace shop
         sunder role --namespace shop | kubectl apply -f -
     """
-    for line in yaml.safe_dump_all(
-        manifests(namespace, account, str(manifest or "")), sort_keys=False
-    ).splitlines():
-        screen.out(line)
+    described = manifests(namespace, account, str(manifest or ""))
+    screen.lines(yaml.safe_dump_all(described, sort_keys=False).rstrip())
     return exits.VALID
