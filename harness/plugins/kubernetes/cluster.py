@@ -87,7 +87,7 @@ class Cluster:
     def __init__(self, context: str, namespace: str) -> None:
         """Raises UsageError if the context is unknown."""
         try:
-            import kubernetes
+            import kubernetes  # pyright: ignore[reportMissingImports]  it is an extra
         except ModuleNotFoundError:
             raise UsageError(
                 "Kubernetes needs a Python package: run `pip install 'sunder-db[kubernetes]'`"
