@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterator
+from heapq import heappush
 from typing import Any
 
 from sunder.harness.worlds.simulator.disk import Platter, SimDisk
@@ -55,7 +56,9 @@ class Life:
     def call_later(self, delay_ns: int, callback: Any, *args: Any) -> Handle:
         if delay_ns > CHECK_MS * 500_000:
             return Handle(0, callback, args)  # never fires, so that `settle` can end
-        return self.loop.call_at_ns(self.loop.now_ns + delay_ns, callback, *args, gate=self.gate)
+        handle = Handle(self.loop.now_ns + delay_ns, callback, args)
+        heappush(self.loop.heap, (handle.when_ns, self.loop.sequence(), handle, None, self.gate))
+        return handle
 
     def spawn(self, coroutine: Coroutine[Any, Any, None], *, name: str) -> None:
         self.tasks.spawn(coroutine, name)
