@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 import msgspec
 
@@ -17,6 +17,7 @@ from sunder.history.errors import ErrorClass, classify_text
 from sunder.history.grouping import group_by
 from sunder.history.op import FIRST_START, MAINTENANCE, NEMESIS, PROBE, Header, Op, Process
 from sunder.history.timeline import Timeline
+from sunder.history.values import as_mapping
 
 if TYPE_CHECKING:
     from sunder.history.columns import Columns
@@ -392,5 +393,4 @@ def match_events(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:
 
 def get_guarantee_options(history: History, checker: str) -> dict[str, Any]:
     """Returns the options of a guarantee, or an empty dict if there are none."""
-    declared = history.header.guarantees.get(checker)
-    return cast("dict[str, Any]", declared) if isinstance(declared, dict) else {}
+    return as_mapping(history.header.guarantees.get(checker))

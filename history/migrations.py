@@ -4,17 +4,17 @@ Events keep their places, because results and reports refer to them. No conversi
 """
 
 from collections.abc import Callable
-from typing import Any, cast
 
 from msgspec import to_builtins
 from msgspec.structs import replace
 
 from sunder.history.concerns import CONCERN, Concern, build_damage_concern
 from sunder.history.op import NEMESIS, SHORT_VALUES, Op
+from sunder.history.values import as_mapping
 
 
 def _rename_slips(op: Op) -> Op:
-    for calls in map(_as_dict, _as_dict(op.value).values()):
+    for calls in map(as_mapping, as_mapping(op.value).values()):
         if "slips" in calls:
             calls["unreadable"] = calls.pop("slips")
     return op
@@ -22,7 +22,7 @@ def _rename_slips(op: Op) -> Op:
 
 def _add_source(op: Op) -> Op:
     """A convergence time did not say how the replicas were observed."""
-    time = _as_dict(op.value)
+    time = as_mapping(op.value)
     if_quiet = "digests" if time.get("unit") == "token ranges" else "answers"
     time.setdefault("source", if_quiet if time.get("is_quiet", True) else "change log")
     return op
@@ -31,7 +31,7 @@ def _add_source(op: Op) -> Op:
 def _add_kills(op: Op) -> Op:
     """A file error always killed its node."""
     if op.type == "invoke":
-        _as_dict(op.value).setdefault("kills", True)
+        as_mapping(op.value).setdefault("kills", True)
     return op
 
 
@@ -46,7 +46,7 @@ EVENTS: dict[str, Callable[[Op], Op]] = {
 
 def derive_concern(done: Op) -> Op | None:
     """Returns the completion of an observation `concern`, if this completion of the harness had it as a detail."""
-    text = str(_as_dict(_as_dict(done.value).get("after")).get("unconfirmed"))
+    text = str(as_mapping(as_mapping(done.value).get("after")).get("unconfirmed"))
     node, is_outside, _ = text.partition(" writes to ")
     if done.f == SHORT_VALUES and done.meta.get("damaged"):
         concern = build_damage_concern(str(done.value))
@@ -55,8 +55,3 @@ def derive_concern(done: Op) -> Op | None:
     else:
         return None
     return replace(done, f=CONCERN, value=to_builtins(concern))
-
-
-def _as_dict(value: object) -> dict[str, Any]:
-    """A damaged value stays as it is, for its checker to report."""
-    return cast("dict[str, Any]", value) if isinstance(value, dict) else {}

@@ -16,6 +16,7 @@ from sunder.history.cluster_state import STARTING
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History, Operation, Undecidable, get_guarantee_options
 from sunder.history.op import BACKUP, FIRST_START, MAINTENANCE, NEMESIS, SETTLE
+from sunder.history.values import as_list, as_mapping
 from sunder.nemeses.custom import Custom, EndCustom
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.fault import (
@@ -40,8 +41,6 @@ from sunder.timeline.observations import list_exits, list_majority_writes, selec
 from sunder.timeline.steps import (
     Snapshot,
     Subject,
-    as_list,
-    as_mapping,
     description,
     evidence,
     family_of,

@@ -1,11 +1,12 @@
 """Reads what the history says about a single step of the nemesis. Other tools record steps in their own formats."""
 
 from bisect import bisect_left
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from sunder.history.cluster_state import ClusterState, read_state
 from sunder.history.history import History, Operation
 from sunder.history.op import FIRST_START
+from sunder.history.values import as_list, as_mapping
 
 Subject = str | int
 """The name of a node, or the number of a client."""
@@ -24,14 +25,6 @@ CANDIDATES = "candidates"
 
 INJECTION = "injection"
 """The entry in the evidence of a fault at a failpoint that says in words where the thread was held, and how long."""
-
-
-def as_mapping(value: Any) -> dict[str, Any]:
-    return cast("dict[str, Any]", value) if isinstance(value, dict) else {}
-
-
-def as_list(value: Any) -> list[Any]:
-    return [*cast("list[Any]", value)] if isinstance(value, list | tuple) else []
 
 
 def description(step: Operation) -> dict[str, Any]:

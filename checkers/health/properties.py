@@ -29,9 +29,9 @@ from sunder.history import plural
 from sunder.history.grouping import group_by
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import Header
+from sunder.history.values import as_mapping
 from sunder.timeline.episodes import Span
 from sunder.timeline.observations import read_observations
-from sunder.timeline.steps import as_mapping
 
 
 class Calls(msgspec.Struct, omit_defaults=True):

@@ -7,10 +7,11 @@ proof is missing only if none of these writes was acknowledged.
 from collections.abc import Iterator
 
 from sunder.history.history import NEVER, History, Operation
+from sunder.history.values import as_list
 from sunder.nemeses.harm import Harm
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.operations import get_written_value
-from sunder.timeline.steps import as_list, evidence, family_of, seen_after
+from sunder.timeline.steps import evidence, family_of, seen_after
 
 
 def explain_missing_sentinel(history: History) -> str:

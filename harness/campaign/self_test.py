@@ -25,7 +25,6 @@ from sunder.harness.campaign.log import Log, NotWritten
 from sunder.harness.campaign.records import Effect, Outcome, Sabotaged, SelfTestPlan
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.own_code import TOP
-from sunder.harness.common.wording import mapping
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test, world_settings
 from sunder.harness.config.registry import DATABASES, find_world
@@ -42,6 +41,7 @@ from sunder.harness.results import run_folder
 from sunder.harness.results.recording import create_folder, discard_folder
 from sunder.history.history import History, Malformed
 from sunder.history.journal import read_journal
+from sunder.history.values import as_mapping
 from sunder.machine.disk.sabotage import EARLY_SYNCS, SABOTAGE, SABOTAGES, UNDONE_SYNCS
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.steps import seen_after
@@ -227,7 +227,7 @@ def _read_effect(folder: Path) -> tuple[Effect, set[str]]:
         saved, history = run_folder.read_run(folder), read_journal(folder / run_files.HISTORY)
     except (UsageError, OSError, Malformed):  # the job has not begun, or has ended in an error
         return Effect(), set()
-    disks = {op.index: [*map(mapping, seen_after(op).values())] for op in timeline_of(history).causes}
+    disks = {op.index: [*map(as_mapping, seen_after(op).values())] for op in timeline_of(history).causes}
     losses = {index: own for index, own in disks.items() if any(EARLY_SYNCS in each for each in own)}
     undone = {index: n for index, own in losses.items() if (n := sum(bool(d.get(UNDONE_SYNCS)) for d in own))}
     effect = Effect(

@@ -6,6 +6,7 @@ from typing import Any, cast
 import msgspec
 
 from sunder.checkers.verdict import and_more
+from sunder.history.values import as_list
 
 ELLIPSIS = "…"
 
@@ -92,17 +93,13 @@ def until(ns: int | None) -> str:
     return "the end" if ns is None else seconds(ns)
 
 
-def mapping(value: Any) -> dict[str, Any]:
-    return cast("dict[str, Any]", value) if isinstance(value, dict) else {}
-
-
 def items(value: Any) -> list[Any] | None:
     """Returns a list unchanged. Returns None for a value of any other type."""
     return cast("list[Any]", value) if isinstance(value, list) else None
 
 
 def names(value: Any) -> list[str]:
-    return [str(n) for n in cast("list[Any]", value)] if isinstance(value, list | tuple) else []
+    return [str(n) for n in as_list(value)]
 
 
 def integer(value: Any) -> int | None:

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
-from sunder.harness.common.wording import clock, integer, mapping
+from sunder.harness.common.wording import clock, integer
 from sunder.harness.explain import answers, crashes, payloads
 from sunder.harness.explain.case import VALUES_MAX, Case, Finding, list_values
 from sunder.harness.explain.traffic import SAMPLE_MAX, SEARCHED_MAX, name_file
@@ -22,6 +22,7 @@ from sunder.harness.explain.values import Pattern
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 from sunder.history.plural import count
+from sunder.history.values import as_mapping
 
 CONTROLS_MAX, CONTROL_NS, COPIES_MAX, HIDING_BYTES_MIN = 8, 2_000_000_000, 1_000, 64
 CONTROLS_MIN = 3
@@ -565,5 +566,5 @@ def _count_usual(case: Case, write: Operation) -> int:
 def _count_required(case: Case, write: Operation) -> int:
     """Returns how many nodes must have a write: its W, or else a majority."""
     quorums = next(iter(case.run.history.select_observations("quorums")), None)
-    usual = mapping(quorums.value).get("w") if quorums else None
+    usual = as_mapping(quorums.value).get("w") if quorums else None
     return integer(write.invoke.meta.get("w", usual)) or len(case.traffic.nodes) // 2 + 1

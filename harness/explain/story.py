@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.witness.explanation import client_name
-from sunder.harness.common.wording import clock, duration, integer, mapping, plain
+from sunder.harness.common.wording import clock, duration, integer, plain
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import payloads
@@ -23,6 +23,7 @@ from sunder.history.capture import Event
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS, PROBE
 from sunder.history.plural import count
+from sunder.history.values import as_mapping
 
 LATE_NS = 20_000_000
 """A message that takes longer than this is shown at the time of its arrival, instead of the time at which it was sent."""
@@ -113,7 +114,7 @@ class Story:
     def _list_faults(self) -> Iterator[Row]:
         for each in reversed(self._faults):
             # A fault at a failpoint may first hold the node. The node then stays alive until the hold ends.
-            held_ns = integer(mapping(each.after).get("held_ns")) if "-at-" in each.fault else 0
+            held_ns = integer(as_mapping(each.after).get("held_ns")) if "-at-" in each.fault else 0
             is_held = each.fault.startswith("hold")
             at_ns = each.start_ns + (0 if is_held else max(0, held_ns or 0))
             yield self._place(Row(at_ns, "fault", "", each.label), each.start)

@@ -17,8 +17,8 @@ from sunder.history.excerpt import Excerpt
 from sunder.history.history import Operation
 from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.timeline import Timeline
+from sunder.history.values import as_mapping
 from sunder.timeline.operations import count_clients, kind_of
-from sunder.timeline.steps import as_mapping
 
 FIRST_EVENTS = 4_000
 """The first events of a run are all kept, up to this number. They show whether the nodes share their data."""

@@ -5,7 +5,7 @@ from os.path import basename
 from typing import Any, NamedTuple
 
 from sunder.harness.common import screen
-from sunder.harness.common.wording import join_items, mapping
+from sunder.harness.common.wording import join_items
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -20,6 +20,7 @@ from sunder.history.generator import MS
 from sunder.history.history import History, Operation
 from sunder.history.limits import printable, short
 from sunder.history.op import NEMESIS
+from sunder.history.values import as_mapping
 from sunder.machine.disk.sabotage import explain_sabotage
 from sunder.nemeses.schedule import select_scheduled_operations
 
@@ -145,7 +146,7 @@ def compare_inputs(then: Mapping[str, Any], now: Mapping[str, Any]) -> InputChan
     content, or else by its name. The hash of a package covers only the files that were read, which `input_names` tells.
     """
     old, new, old_names, new_names = (
-        mapping(each.get(key)) for key in ("inputs", "input_names") for each in (then, now)
+        as_mapping(each.get(key)) for key in ("inputs", "input_names") for each in (then, now)
     )
     gone = {name: digest for name, digest in old.items() if name not in new}
     found = InputChanges([], [])

@@ -18,9 +18,9 @@ from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.spec.running_world import ON_INJECTED, State
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
+from sunder.history.values import as_mapping
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.process import Kill, Pause, ProcessFault, Restart, Resume, Stop, Throttle
-from sunder.timeline.steps import as_mapping
 
 Signal = Literal["KILL", "TERM", "STOP", "CONT"]
 

@@ -12,6 +12,7 @@ from msgspec import UNSET
 
 from sunder.history.formats.edn import SPACE, Set, Tagged, text_of
 from sunder.history.op import NEMESIS
+from sunder.history.values import as_mapping
 
 TYPES = ("invoke", "ok", "fail", "info")
 
@@ -174,7 +175,7 @@ def as_list(value: Any) -> list[Any]:
 
 def filled_fields(value: Any) -> set[Any]:
     """Returns the fields of a map that are not nil. Other values have none."""
-    fields = cast("dict[Any, Any]", value) if isinstance(value, dict) else {}
+    fields = as_mapping(value)
     return {name for name, each in fields.items() if each is not None}
 
 

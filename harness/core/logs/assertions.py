@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
@@ -10,6 +10,7 @@ from sunder.harness.core.logs.alarms import clean_text
 from sunder.harness.core.logs.stack_traces import Frame
 from sunder.harness.core.spec.declared_lines import NOTHING, Declared
 from sunder.history.alarms import CONTROL, CONTROL_ASSERTION, GAP, Match
+from sunder.history.values import as_mapping
 
 
 class _Assertion(msgspec.Struct):
@@ -93,6 +94,6 @@ def _decode(line: str) -> _Assertion | None:
 
 
 def _locate(location: Any) -> str:
-    at = cast("dict[str, Any]", location) if isinstance(location, dict) else {}
+    at = as_mapping(location)
     frame = Frame(*(str(at.get(name) or "") for name in ("function", "file", "begin_line")))
     return clean_text(str(frame)) if frame.file else ""

@@ -17,7 +17,7 @@ from sunder.harness.core.replicas.digests import ask_for_digests
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.history.generator import SECOND
-from sunder.timeline.steps import as_mapping
+from sunder.history.values import as_mapping
 
 DIGEST_PAUSE_NS = 250_000_000
 FIRST_DIGEST_ATTEMPTS = 8

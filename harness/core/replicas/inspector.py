@@ -8,7 +8,7 @@ from sunder.harness.core.spec.client import has_leader
 from sunder.harness.core.spec.inspector import Backlog, Inspector
 from sunder.history.op import Header
 from sunder.history.recorder import Recorder
-from sunder.timeline.steps import as_mapping
+from sunder.history.values import as_mapping
 from sunder.workloads.requests import StoreWorkload
 from sunder.workloads.several import parts_of
 

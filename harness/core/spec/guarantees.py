@@ -16,9 +16,9 @@ from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
 from sunder.harness.core.spec.properties import properties_of
+from sunder.history.values import as_mapping
 from sunder.nemeses.fault import DISRUPTIONS, FAMILIES, FAMILY, FAULTS, Custom, list_similar_families
 from sunder.nemeses.harm import read_harm
-from sunder.timeline.steps import as_mapping
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Declaration, Workload
 

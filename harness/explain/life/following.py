@@ -8,7 +8,7 @@ from typing import Any
 
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly
-from sunder.harness.common.wording import mapping, plain
+from sunder.harness.common.wording import plain
 from sunder.harness.databases.dynamo.backlog import PREFIX
 from sunder.harness.explain.life import graph, mistakes
 from sunder.harness.explain.life.lanes import NODES_MAX, Lanes, Trail, list_steps, list_values
@@ -24,6 +24,7 @@ from sunder.harness.explain.life.words import describe_step
 from sunder.harness.explain.run.run_data import RunData
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, History, Malformed, Operation, TooLarge, Undecidable
+from sunder.history.values import as_mapping
 from sunder.store.steps import Changed, Counted, Started, Violated
 
 WRITES_MAX, OPERATIONS_MAX = 100, 100_000
@@ -119,7 +120,7 @@ def follow_siblings(history: History) -> Life | None:
 def _find_violation(events: Sequence[Event], proof: Sequence[Operation]) -> tuple[str, int] | None:
     """If the proof has a broken invariant, returns its kind and the event index of its `Violated` step."""
     for probe in (op for op in proof if op.f == "invariant"):
-        if (kind := mapping(probe.value).get("kind")) == "low-horizon":
+        if (kind := as_mapping(probe.value).get("kind")) == "low-horizon":
             continue  # the simulator checks this while a node claims something else
         for place, event, step in list_steps(events, b"Violated"):
             if isinstance(step, Violated) and step.kind == kind and event.at_ns == probe.invoke.time:

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import islice
 
-from sunder.harness.common.wording import clock, mapping
+from sunder.harness.common.wording import clock
 from sunder.harness.explain.life import disks, repairs
 from sunder.harness.explain.life.lanes import Held, Trail, decode
 from sunder.harness.explain.life.repairs import Mistake
 from sunder.history.history import NEVER, Operation
+from sunder.history.values import as_mapping
 from sunder.store import messages
 from sunder.store.steps import Changed, Counted, HintStored, Replied
 
@@ -123,10 +124,10 @@ def find_weak_acknowledgement(trail: Trail) -> Iterator[Mistake]:
 def find_quorum(trail: Trail, op: Operation, name: str) -> int:
     """Returns the R, W or PW that a client has asked for. 0 if that is unknown."""
     history = trail.lanes.history
-    defaults = [mapping(each.value) for each in history.select_observations("quorums")]
+    defaults = [as_mapping(each.value) for each in history.select_observations("quorums")]
     defaults += [
-        mapping(history.header.guarantees.get("durability")),
-        mapping(history.header.config.get("options")),
+        as_mapping(history.header.guarantees.get("durability")),
+        as_mapping(history.header.config.get("options")),
     ]
     return next((n for each in (op.invoke.meta, *defaults) if isinstance(n := each.get(name), int)), 0)
 

@@ -9,13 +9,14 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.common.wording import clock, items, mapping, plain
+from sunder.harness.common.wording import clock, items, plain
 from sunder.harness.explain.life import repairs
 from sunder.harness.explain.life.lanes import Moment, Trail, decode, list_values, name_version
 from sunder.harness.explain.life.repairs import Mistake
 from sunder.harness.explain.life.subject import may_be_removed
 from sunder.harness.explain.life.words import describe_inputs, describe_moment
 from sunder.history.history import Operation
+from sunder.history.values import as_mapping
 from sunder.store.steps import Changed, Merged, Replied, Started
 from sunder.store.versions import Version
 
@@ -225,7 +226,7 @@ def find_wrong_item(trail: Trail, change: Operation) -> Mistake | None:
 def _has_item(version: Version, item: Any) -> bool | None:
     """Whether a cart or a set shows an item. None if it cannot be read."""
     try:
-        content = mapping(msgspec.json.decode(version.body))
+        content = as_mapping(msgspec.json.decode(version.body))
     except (msgspec.DecodeError, RecursionError, ValueError):
         return None
     having = {name for name, each in content.items() if item in (items(each) or ())}

@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.harness.common.wording import clock, mapping
+from sunder.harness.common.wording import clock
 from sunder.harness.explain.life.lanes import Trail, decode
 from sunder.history.capture import Event
 from sunder.history.plural import count
+from sunder.history.values import as_mapping
 from sunder.store import messages
 from sunder.store.messages import Message
 from sunder.store.ring import token
@@ -150,7 +151,7 @@ def _find_waiting_hint(trail: Trail, lacking: str, sent: Sequence[Sent]) -> Iter
 def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
     """Finds the coordinator's last `Write`, if the lacking replica never got the write and no node stored a hint for it."""
     first_record, lanes = trail.first_record, trail.lanes
-    has_hints = mapping(lanes.history.header.config.get("options")).get("hinted_handoff", True)
+    has_hints = as_mapping(lanes.history.header.config.get("options")).get("hinted_handoff", True)
     if not (first_record and has_hints) or any(trail.is_hinted(each.now, lacking) for each in trail.moments):
         return
     if any(e.node == lacking and trail.has(e.now.record) for e in trail.moments):
@@ -301,7 +302,7 @@ def _describe(trail: Trail, sent: Sent, number: int) -> str:
 
 
 def _find_read(trail: Trail, lacking: str, begin: int) -> Iterator[Mistake]:
-    is_off = mapping(trail.lanes.history.header.config.get("options")).get("read_repair") == "off"
+    is_off = as_mapping(trail.lanes.history.header.config.get("options")).get("read_repair") == "off"
     for moment in () if is_off else trail.moments[::-1]:
         step = moment.step
         is_in_time = moment.place > begin and moment.at_ns <= trail.subject.end_ns - ANSWER_NS

@@ -9,8 +9,9 @@ from typing import Any
 
 from sunder.checkers.health.agreement import OBSERVATION, RoundTime
 from sunder.checkers.registers.version_graph import Graph
-from sunder.harness.common.wording import items, mapping, plain
+from sunder.harness.common.wording import items, plain
 from sunder.history.history import NEVER, History, Operation
+from sunder.history.values import as_mapping
 from sunder.timeline.observations import read_observation
 
 SIBLINGS_MAX = 200
@@ -52,7 +53,7 @@ def list_shown(op: Operation, key: Any) -> Sequence[Any] | None:
     if op.type != "ok" or (op.f != "replica" and op.key != key):
         return None
     if op.f in ("get", "replica"):
-        shown = op.value if op.f == "get" else mapping(op.value).get(key)
+        shown = op.value if op.f == "get" else as_mapping(op.value).get(key)
     elif (shown := op.meta.get("returned")) is None:
         return None
     return [each for each in (items(shown) or [])[:SIBLINGS_MAX] if isinstance(each, int | str)]

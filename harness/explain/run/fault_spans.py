@@ -7,10 +7,11 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect
-from sunder.harness.common.wording import cut, duration, integer, mapping, plain, seconds
+from sunder.harness.common.wording import cut, duration, integer, plain, seconds
 from sunder.harness.explain.run.fault_text import describe_fault, format_signed, read_fault
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS, Op
+from sunder.history.values import as_mapping
 from sunder.nemeses.fault import (
     FAMILY,
     FAMILY_OF,
@@ -186,7 +187,7 @@ def _ends(f: str, family: str, fault: FaultSpan) -> bool:
 def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> FaultSpan:
     known = FAMILY_OF.get(fault.f, "other")
     family = FAMILY[known].color or known if known in FAMILY else known
-    evidence = mapping(fault.complete.value) if fault.complete is not None else {}
+    evidence = as_mapping(fault.complete.value) if fault.complete is not None else {}
     wanted = read_fault(fault)
     effects, label = describe_fault(wanted, history.header.nodes) if wanted else ({}, fault.f)
     if aim := fault.invoke.meta.get("aim"):
@@ -211,7 +212,7 @@ def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> Faul
     replaces = getattr(FAULTS.get(fault.f), "heal", None) in REPLACED and not instant
     hits = None if replaces else evidence.get("fired")
     if heal is not None and heal.complete is not None and hits is None:
-        hits = mapping(heal.complete.value).get("fired")
+        hits = as_mapping(heal.complete.value).get("fired")
     start, start_ns = (fault.index, fault.invoke.time) if family == "other" else begun
     error = None
     if fault.type == "fail" and fault.complete is not None:
@@ -248,12 +249,12 @@ def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> Faul
 
 
 def _doubt(evidence: Mapping[str, Any]) -> str:
-    after = mapping(evidence.get("after"))
+    after = as_mapping(evidence.get("after"))
     if problem := after.get("problem"):
         return str(problem)
     if refused := after.get("refused"):
         return f"refused: {refused}"
-    before = mapping(evidence.get("before"))
+    before = as_mapping(evidence.get("before"))
     return "it changed nothing" if before and before == after else ""
 
 
@@ -327,7 +328,7 @@ def difference(before: Any, after: Any, *, clocks: bool = False) -> str:
     >>> difference({"carried": 6, "lost": []}, {"carried": 5, "lost": ["n1>n2"]})
     'working links: 6 → 5; cut links: none → n1>n2'
     """
-    old, new = _flat(mapping(before), clocks=clocks), _flat(mapping(after), clocks=clocks)
+    old, new = _flat(as_mapping(before), clocks=clocks), _flat(as_mapping(after), clocks=clocks)
     fields: dict[tuple[str, str], list[str]] = {}
     for name, value in new.items():
         if value != old.get(name):
@@ -347,7 +348,7 @@ def _flat(observed: Mapping[str, Any], above: str = "", *, clocks: bool) -> dict
     for name, value in observed.items():
         if name in _ABOUT_THE_PROBE:
             continue
-        if inner := mapping(value):
+        if inner := as_mapping(value):
             flat |= _flat(inner, f"{above}{name} ", clocks=clocks)
             continue
         unit_ns = next((ns for suffix, ns in _UNITS.items() if name.endswith(suffix)), 1 if clocks else 0)

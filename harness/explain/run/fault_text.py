@@ -5,8 +5,9 @@ from functools import cache
 
 import msgspec
 
-from sunder.harness.common.wording import cut, duration, join_with_and, mapping, plain
+from sunder.harness.common.wording import cut, duration, join_with_and, plain
 from sunder.history.history import Operation
+from sunder.history.values import as_mapping
 from sunder.nemeses import fault as faults
 from sunder.nemeses.base import Link
 from sunder.nemeses.failpoint import FailpointFault, describe_injection
@@ -22,11 +23,11 @@ def read_fault(o: Operation) -> faults.Action | None:
         return None
     try:
         # To convert to the union of all faults would be far slower.
-        fault = msgspec.convert({**mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
+        fault = msgspec.convert({**as_mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
     except (msgspec.ValidationError, UnicodeEncodeError):
         return None
     if isinstance(fault, FailpointFault) and o.complete is not None:
-        reached = mapping(mapping(o.complete.value).get("after")).get("failpoint")
+        reached = as_mapping(as_mapping(o.complete.value).get("after")).get("failpoint")
         return msgspec.structs.replace(fault, failpoint=reached if isinstance(reached, str) else "")
     return fault
 

@@ -15,7 +15,7 @@ import msgspec
 from sunder.history.formats.edn import Keyword, text_of
 from sunder.history.history import History, Malformed, Operation
 from sunder.history.op import NEMESIS, Op, Process
-from sunder.timeline.steps import as_mapping
+from sunder.history.values import as_mapping
 
 NOTHING = Keyword("nothing")
 """The value of an empty register in exported files. It is not nil, because Knossos considers every read of nil correct."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from sunder.checkers.health.faults import faults_not_injected
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Valid
-from sunder.harness.common.wording import cut, duration, join_items, mapping, plain
+from sunder.harness.common.wording import cut, duration, join_items, plain
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.samples import Sample
@@ -42,6 +42,7 @@ from sunder.harness.results.report.parts import (
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, Header
 from sunder.history.plural import count
+from sunder.history.values import as_mapping
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 STYLES = ("base.css", "page.css", "why.css", "life.css")
@@ -173,7 +174,7 @@ def _verdict(result: Result, worst: Anomaly | None, subject: str) -> Markup:
 
 def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
     """Says what was tested, as in `etcd-3.5.2, simulated time`."""
-    software = mapping(environment.get("software"))
+    software = as_mapping(environment.get("software"))
     release = next((str(version) for name, version in software.items() if header.system in name), "")
     release = re.sub(r"^\d+:|^sha256:.*", "", release)  # Debian's epoch, or the digest of an image
     name = release if release.startswith(header.system) else f"{header.system} {release}".strip()
@@ -187,7 +188,7 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
     """Says what the run has tested."""
     header = run.history.header
     # Leave out the store's constants, whose names have a dot. The seed chooses many of them.
-    chosen = mapping(header.config.get("options"))
+    chosen = as_mapping(header.config.get("options"))
     operations = count(run.timeline.tally().total, "operation")
     about = {
         "run": f"{header.workload or 'a history'} with {operations} in {duration(run.last_ns)}",
@@ -220,7 +221,7 @@ def _short(anomaly: Anomaly) -> str:
 def _software(environment: Mapping[str, Any]) -> str:
     """Returns the versions of the tested software. Shortens digests of images."""
     versions = "\n".join(
-        f"{name} {version}" for name, version in mapping(environment.get("software")).items()
+        f"{name} {version}" for name, version in as_mapping(environment.get("software")).items()
     )
     return re.sub("(sha256:.{12}).*", r"\1", versions).replace("\n", ", ")
 
@@ -237,7 +238,7 @@ def _next_step(step: Step, header: Header, environment: Mapping[str, Any]) -> Ma
     notes = ["fill in VALUE first"] if "=VALUE" in command else []
     if command.count("=VALUE") == 1 and "release=VALUE" in command and (software := _software(environment)):
         notes = [f"VALUE is your folder with the programs of {cut(software.split()[-1], SUBJECT_MAX)}"]
-    if project := mapping(environment.get("project")):
+    if project := as_mapping(environment.get("project")):
         commit = describe_revision(str(project.get("commit") or ""))
         notes.append(
             f"in your checkout of {header.system}, which has {project.get('file')}"
@@ -245,7 +246,7 @@ def _next_step(step: Step, header: Header, environment: Mapping[str, Any]) -> Ma
         )
     loaded = f"{project.get('file')} {' '.join(re.findall('--(?:plugin|client) .*', command))}"
     if absent := [
-        cut(name, SUBJECT_MAX) for name in mapping(environment.get("plugins")) if name not in loaded
+        cut(name, SUBJECT_MAX) for name in as_mapping(environment.get("plugins")) if name not in loaded
     ]:
         notes.append(f"add --plugin with your copy of {join_items(absent, PLUGINS_MAX)}")
     if environment and (about := find_world(header.world).about_repeats):

@@ -16,6 +16,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.worlds.nodes.agents.host import has_address
 from sunder.history import plural
+from sunder.history.values import as_mapping
 
 SSH_CONFIG = Path("~/.ssh/config")
 EXAMPLE = "hosts: [10.0.0.11, 10.0.0.12, 10.0.0.13]"
@@ -128,7 +129,7 @@ def assign(hosts: tuple[Host, ...], nodes: Iterable[str], path: str) -> dict[str
 
 def _host(path: Path, number: int, entry: object, shared: Mapping[str, Any]) -> Host:
     own: object = {"address": entry} if isinstance(entry, str) else entry
-    written = cast("dict[str, Any]", own) if isinstance(own, dict) else {}
+    written = as_mapping(own)
     explicit = {**shared, **written}
     configured = _from_ssh_config(explicit.get("address"))
     place = configured.pop("address", "")
