@@ -30,27 +30,27 @@ def list_deaths(
 
 
 @pytest.mark.parametrize(
-    ("defect", "flags", "function"),
+    ("defect", "flags", "name"),
     [
-        pytest.param("verify", "-O2", "verify", marks=SLOW),
-        pytest.param("verify", "-O0 -no-pie", "verify", marks=NIGHTLY),
-        pytest.param("store", "-O2", "store", marks=NIGHTLY),
-        pytest.param("store-handled", "-O2", "store", marks=NIGHTLY),
-        pytest.param("measure", "-O2", "measure", marks=NIGHTLY),
-        pytest.param("measure", "-O2 -static", "measure", marks=NIGHTLY),
-        pytest.param("call", "-O2", "call", marks=NIGHTLY),
-        pytest.param("trap", "-O2", "trap", marks=NIGHTLY),
+        pytest.param("verify", "-O2", "verify/SIGABRT", marks=SLOW),
+        pytest.param("verify", "-O0 -no-pie", "verify/SIGABRT", marks=NIGHTLY),
+        pytest.param("store", "-O2", "store/SIGSEGV", marks=NIGHTLY),
+        pytest.param("store-handled", "-O2", "store/SIGABRT", marks=NIGHTLY),
+        pytest.param("measure", "-O2", "measure/SIGSEGV", marks=NIGHTLY),
+        pytest.param("measure", "-O2 -static", "measure/SIGSEGV", marks=NIGHTLY),
+        pytest.param("call", "-O2", "call/SIGSEGV", marks=NIGHTLY),
+        pytest.param("trap", "-O2", "trap/SIGILL", marks=NIGHTLY),
     ],
 )
-def test_a_silent_crash_is_named_by_its_function(
-    tmp_path: Path, defect: str, flags: str, function: str
-) -> None:
-    assert list_deaths(tmp_path, defect, flags) == [f"logs/crash/{function}/dying"]
+def test_a_silent_crash_is_named_by_its_function(tmp_path: Path, defect: str, flags: str, name: str) -> None:
+    assert list_deaths(tmp_path, defect, flags) == [f"logs/crash/{name}/dying"]
 
 
 @NIGHTLY
 def test_the_notice_of_a_shell_is_the_same_failure(tmp_path: Path) -> None:
-    assert list_deaths(tmp_path, "store", command="./server $DEFECT; exit $?") == ["logs/crash/store/dying"]
+    assert list_deaths(tmp_path, "store", command="./server $DEFECT; exit $?") == [
+        "logs/crash/store/SIGSEGV/dying"
+    ]
 
 
 @NIGHTLY
