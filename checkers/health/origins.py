@@ -28,6 +28,8 @@ _VALUES = re.compile(
 )
 """Matches the parts of an error that depend on the data or on the build, such as values, paths and line numbers."""
 
+_EXCEPTION = re.compile(r"(?:Error|Exception)\b")
+
 _WORD = re.compile(r"(?:\w+[.$])*(\w+|(?<= )(?:[<>]=?|[=!]=)(?= ))")
 """Matches a word or a comparison, and captures it without its package."""
 
@@ -42,11 +44,10 @@ def identify_bug(alarm: Match) -> tuple[str, str]:
     """
     kind = "crash" if alarm.kind in ("last", "uncaught") else alarm.kind
     place = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
-    error = (
-        name_error(alarm.text, alarm.origin, alarm.trace)
-        if alarm.origin and alarm.signal is None
-        else alarm.signal or ""
-    )
+    error = alarm.signal or ""
+    # The last line before an exit may be about anything, unless it names an exception.
+    if alarm.origin and alarm.signal is None and (alarm.kind != "last" or _EXCEPTION.search(alarm.text)):
+        error = name_error(alarm.text, alarm.origin, alarm.trace)
     return f"{kind}/{place.replace('/', ' ')[:ORIGIN_MAX]}", error
 
 

@@ -96,7 +96,7 @@ def _find_seen(note: Note, records: Sequence[AnyRecord]) -> _Names:
     known = {*seen.symptoms}
     for each in set(_list_failures(jobs)):
         old = find_old_symptom(each)
-        is_unclear = old in known or (old.partition("/")[0] == "lost" and each.system in watched)
+        is_unclear = old.partition("/")[0] == "lost" and (old in known or each.system in watched)
         is_proved = each.error in _list_errors(note.clues) if each.error else not is_unclear
         seen.symptoms[old].update([each.symptom] if is_proved else [])
     return seen

@@ -103,6 +103,11 @@ def test_an_error_includes_the_other_lines_that_say_what_went_wrong(text, trace,
     assert identify_bug(Match(1, "crash", text, origin="apply", trace=trace))[1] == error
 
 
+@pytest.mark.parametrize(("text", "error"), [("INFO shutting down", ""), ("KeyError: 7", "KeyError")])
+def test_the_last_line_of_a_log_is_an_error_only_if_it_names_an_exception(text, error):
+    assert identify_bug(Match(1, "last", text, origin="apply")) == ("crash/apply", error)
+
+
 @pytest.mark.parametrize("name", ["logs/crash/f/KeyError/db", "logs/crash/f/db"])
 def test_users_may_name_an_alarm_without_its_error(name):
     failure = make_failure("db", "logs", "crash", "f", error="KeyError")
