@@ -4,6 +4,7 @@ Only a world with simulated time has one. Such a world handles these bytes anywa
 Usually, only a red run saves them.
 """
 
+import gzip
 import re
 import zlib
 from collections import deque
@@ -15,7 +16,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from sunder.history import limits
+from sunder.history import blocks, limits, versions
 from sunder.history.history import Malformed
 
 BYTES_MAX = 64 << 20
@@ -129,12 +130,30 @@ def hash_recent(events: Reversible[Event], node: str, before_ns: int, zero_ns: i
 
 
 def pack(encoded: bytes, zero_ns: int) -> bytes:
-    """Returns the content of a capture's file. `zero_ns` is the time of the events at which the history begins."""
+    """Returns a capture as one value. `zero_ns` is the time of the events at which the history begins."""
     return msgspec.msgpack.encode((zero_ns, msgspec.Raw(encoded)))
 
 
+def compress(packed: bytes) -> bytes:
+    """Returns the file for the result of `pack`. Its version is a gzip comment, so that older commits can still read it."""
+    return gzip.compress(packed, 1, mtime=0) + blocks.make_comment(b"%d" % versions.CAPTURE.version)
+
+
+def read_version(file: Path) -> int | None:
+    """Returns the version that a file states. None if it states none, or cannot be read."""
+    try:
+        with limits.regular(file, follow_links=False) as opened:
+            return int(blocks.read_comment(opened))
+    except (OSError, ValueError):
+        return None
+
+
 def read(file: Path) -> list[Event]:
-    """Returns the events with the times of the history, in order. Returns none if the file is missing or damaged."""
+    """Returns the events with the times of the history, in order.
+
+    Returns none if the file is missing or damaged. Raises Malformed if it is from a newer release.
+    """
+    versions.CAPTURE.check(read_version(file), Malformed, file)
     try:
         events = unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
     except (OSError, ValueError, Malformed):

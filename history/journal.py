@@ -15,14 +15,13 @@ from typing import BinaryIO
 
 import msgspec
 
-from sunder.history import compiled, migrations, plural
+from sunder.history import compiled, migrations, plural, versions
 from sunder.history.blocks import GZIP, Blocks, compress
 from sunder.history.history import HARNESS, History, Malformed, match_events
 from sunder.history.limits import (
     COMPRESSED,
     HISTORY_BYTES_MAX,
     decode_text,
-    describe_other_version,
     printable,
     read_limited,
     regular,
@@ -30,7 +29,7 @@ from sunder.history.limits import (
     unpack_body,
     unreadable,
 )
-from sunder.history.op import FORMAT, NEMESIS, PROBE, VERSION, Header, Op
+from sunder.history.op import FORMAT, NEMESIS, PROBE, Header, Op
 from sunder.history.stored import Lines, Stored, check_length, without_gc
 
 HEADER_BYTES_MAX = 16 * 1024 * 1024
@@ -239,14 +238,13 @@ def _unpack(file: BinaryIO) -> tuple[bytes, bool]:
 
 def decode_header(line: bytes) -> Header:
     """Reads the first line of a journal. Raises Malformed if it is no header of this version."""
-    reason = f"line 1 is not a header with the format {FORMAT!r} and the version {VERSION}"
+    reason = f"line 1 is not a header with the format {FORMAT!r} and a version"
     try:
         text = decode_text(line)
         kind = _KIND.decode(text) if len(line) <= HEADER_BYTES_MAX else _Kind()
-        if kind == _Kind(FORMAT, VERSION):
-            return _HEADER.decode(text)
         if kind.format == FORMAT and kind.version is not None:
-            raise Malformed(describe_other_version(kind.version, VERSION))
+            versions.HISTORY.check(kind.version, Malformed)
+            return _HEADER.decode(text)
     except UNDECODABLE as problem:
         reason = f"line 1: {describe_decoding_error(problem)}" if line.strip() else "line 1 is empty"
     raise Malformed(f"this is not a history written by sunder ({reason}); use the history.jsonl.gz of a run")

@@ -84,14 +84,6 @@ def unreadable(problem: OSError | ValueError) -> Malformed:
     return Malformed(f"cannot be read ({getattr(problem, 'strerror', None) or problem}); check the path")
 
 
-def describe_other_version(found: int, readable: int) -> str:
-    """Returns the message for a file that sunder wrote in another version of its format. Such files are not converted."""
-    return (
-        f"the file has format version {found}, but this release of sunder reads only version {readable}; "
-        "use the release that wrote it"
-    )
-
-
 def read_stored_file(path: Path, bytes_max: int = STORED_BYTES_MAX) -> bytes:
     """Reads a file of a saved run. Raises OSError if it is too large, a link, or not an ordinary file.
 

@@ -7,6 +7,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from sunder.history import versions
 from sunder.history.errors import ClassifiedError, ErrorClass, classify_text
 
 Int64 = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
@@ -132,7 +133,6 @@ class Op(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
 
 
 FORMAT = "sunder-history"
-VERSION = 1
 
 OWN_SYSTEMS = ("dynamo", "txdb")
 """The databases whose code is a part of sunder."""
@@ -148,7 +148,7 @@ class Header(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     format: str = FORMAT
-    version: int = VERSION
+    version: int = versions.HISTORY.version
     name: str = "run"
     world: str = "sim"
     simulated: bool | None = None

@@ -9,7 +9,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 
-from sunder.history import limits, plural
+from sunder.history import limits, plural, versions
 from sunder.history.concerns import CONCERN
 from sunder.history.generator import (
     NEMESIS_THREAD,
@@ -32,7 +32,6 @@ from sunder.nemeses.pins import Pins
 from sunder.nemeses.target import LEADER, LINKS, nodes_in, resolve_targets
 
 FORMAT = "sunder-schedule"
-VERSION = 1
 _BYTES_MAX = 1 << 30
 
 LEFT_STARTING = "left_starting"
@@ -124,7 +123,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     """
 
     format: Literal["sunder-schedule"] = FORMAT
-    version: int = VERSION
+    version: int = versions.SCHEDULE.version
     name: str = "run"
     world: str = "sim"
     system: str = "dynamo"
@@ -367,18 +366,13 @@ def _content(path: Path) -> bytes:
         raise limits.unreadable(problem) from None
 
 
-class _Version(msgspec.Struct):
-    version: int = VERSION
-
-
 def _decode_schedule(content: str) -> Schedule:
     if FORMAT not in content:
         raise Malformed(
             f"this is not a schedule (no format {FORMAT!r}); use the output of `sunder replay --dry-run`"
         )
     try:
-        if (version := msgspec.json.decode(content, type=_Version).version) != VERSION:
-            raise Malformed(limits.describe_other_version(version, VERSION))
+        versions.SCHEDULE.check(msgspec.json.decode(content, type=versions.Stamp).version, Malformed)
         schedule = msgspec.json.decode(migrate_schedule(content), type=Schedule)
     except UNDECODABLE as problem:
         raise Malformed(

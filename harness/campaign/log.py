@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Callable, Generator, Iterable
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from sunder.harness.campaign.migrations import migrate_job, migrate_record
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
 from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_access
 from sunder.history.stored import without_gc
+from sunder.history.versions import CAMPAIGN_LOG, Stamp
 
 FILE = "log.sqlite"
 
@@ -41,9 +42,6 @@ SELECT content FROM record WHERE rowid IN (
 ) ORDER BY rowid
 """
 
-VERSION = 2
-"""Each record and each job is saved with the version of its form. Version 1 goes through migrations.py."""
-
 _RECORD, _JOB = msgspec.msgpack.Decoder(AnyRecord), msgspec.msgpack.Decoder(Job)
 
 R = TypeVar("R", bound=Record)
@@ -51,6 +49,10 @@ R = TypeVar("R", bound=Record)
 
 class NotWritten(MachineProblem):
     """The log could not be written. The message says what to do."""
+
+
+class NewerLog(UsageError):
+    """A newer release has written to the log. Unlike a damaged one, it must never be skipped or replaced."""
 
 
 class Log:
@@ -134,18 +136,17 @@ class Log:
         )
 
 
-class _Version(msgspec.Struct):
-    version: Literal[1, 2] = 1
-
-
 def _encode(value: AnyRecord | Job) -> bytes:
-    return msgspec.msgpack.encode({"version": VERSION, **msgspec.to_builtins(value)})
+    """Each record and each job has its own version, because any later release may append to a log."""
+    return msgspec.msgpack.encode(CAMPAIGN_LOG.stamp(value))
 
 
 def _decode(
     content: bytes, decoder: msgspec.msgpack.Decoder[Any], migrate: Callable[[dict[str, Any]], dict[str, Any]]
 ) -> Any:
-    if msgspec.msgpack.decode(content, type=_Version).version == VERSION:
+    version = msgspec.msgpack.decode(content, type=Stamp).version
+    CAMPAIGN_LOG.check(version, NewerLog)
+    if version == CAMPAIGN_LOG.version:
         return decoder.decode(content)
     return msgspec.convert(migrate(msgspec.msgpack.decode(content, type=dict[str, Any])), decoder.type)
 
@@ -154,6 +155,8 @@ def _decode(
 def _explaining(path: Path) -> Generator[None]:
     try:
         yield
+    except NewerLog as problem:
+        raise NewerLog(f"{path}: {problem}") from None
     except sqlite3.OperationalError as problem:
         is_held = problem.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
         remedy = (
@@ -163,7 +166,7 @@ def _explaining(path: Path) -> Generator[None]:
         )
         raise NotWritten(f"cannot write {path} ({problem}): {remedy}") from None
     except (sqlite3.DatabaseError, zlib.error, msgspec.MsgspecError) as problem:
-        raise UsageError(f"{path} is damaged, or from another release ({problem}): move it away") from None
+        raise UsageError(f"{path} is damaged ({problem}): move it away") from None
 
 
 @contextmanager

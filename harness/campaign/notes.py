@@ -16,6 +16,7 @@ from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.reproduce.conditions import Conditions
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.results import run_folder
+from sunder.history import versions
 
 SUFFIX = ".bugs.json"
 
@@ -85,6 +86,8 @@ def read(file: Path) -> dict[str, Note]:
         return {}
     try:
         stored = msgspec.convert(read_yaml(file), dict[str, dict[str, Any]])
+        for each in stored.values():
+            versions.NOTES.check(each.get("version"), UsageError, file)
         return msgspec.convert(
             {name: {"version": 1} | each for name, each in stored.items()}, dict[str, Note]
         )

@@ -41,9 +41,6 @@ Their names end with .txt, so that no program runs them by mistake."""
 
 LATEST = "latest"
 
-VERSION = 2
-"""The version of the format of results.json and of `sunder check --json`. See docs/reference/results.md."""
-
 
 def find_history(folder: Path) -> Path:
     """Returns the path of a run's history. The user may have unpacked it."""

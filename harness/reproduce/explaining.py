@@ -4,8 +4,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from sunder.harness.core.spec.test import Test
 from sunder.harness.explain import decisive, explanation
 from sunder.harness.explain.case import Case, Finding
@@ -16,6 +14,7 @@ from sunder.harness.reproduce import debugging, inputs
 from sunder.harness.reproduce.inputs import Input
 from sunder.harness.results import recording, run_folder
 from sunder.harness.results.shrunk_runs import choose_anomaly
+from sunder.history import versions
 from sunder.history.capture import Event
 
 SAVED_MAX = 8
@@ -47,9 +46,9 @@ def prepare_replay(source: Input, own: Mapping[str, Any]) -> tuple[Input, Test]:
 
 def save_stacks(folder: Path, new: Stacks) -> None:
     """Raises OSError."""
-    saved = run_folder.read_optional(folder / run_files.STACKS, list[Stacks]) or []
-    known = [each for each in saved if each.moment != new.moment]
-    run_folder.write_file(folder / run_files.STACKS, msgspec.json.encode([*known, new][-SAVED_MAX:]))
+    known = [each for each in run_folder.read_stacks(folder) if each.moment != new.moment]
+    content = run_folder.encode_items(versions.STACKS, [*known, new][-SAVED_MAX:])
+    run_folder.write_file(folder / run_files.STACKS, content)
 
 
 def summarize(source: Input, own: Mapping[str, Any]) -> tuple[str, list[str]]:

@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.attempt_ids import (
@@ -37,7 +38,7 @@ from sunder.harness.reproduce.attempt_ids import (
 from sunder.harness.reproduce.attempts import RED, Attempt, Outcome, decode_attempt
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
 from sunder.harness.results import environment
-from sunder.history import limits
+from sunder.history import limits, versions
 from sunder.history.generator import MS
 
 FILE = "attempts.jsonl"
@@ -273,7 +274,7 @@ class Series:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
             with open(os.open(self.run / FILE, flags, 0o644), "ab") as file:
-                file.write(msgspec.json.encode(line) + b"\n")
+                file.write(msgspec.json.encode(versions.ATTEMPTS.stamp(line)) + b"\n")
         except OSError as problem:
             screen.note(f"the attempts are not saved in {self.run / FILE}: {problem.strerror}")
             self.run = None
@@ -348,11 +349,16 @@ def _make_stamp(run: Path, world: str) -> str:
 
 
 def read_series(run: Path, world: str) -> dict[str, Series]:
-    """Returns the saved series of a run in a world by their keys, the oldest first. Skips damaged lines."""
+    """Returns the saved series of a run in a world by their keys, the oldest first.
+
+    Skips damaged lines. Raises UsageError if a newer release has added one.
+    """
     found, stamp = dict[str, Series](), _make_stamp(run, world)
     with suppress(OSError):
         for text in limits.read_stored_file(run / FILE).splitlines():
             with suppress(ValueError, msgspec.MsgspecError, RecursionError):
+                version = msgspec.json.decode(text, type=versions.Stamp).version
+                versions.ATTEMPTS.check(version, UsageError, run / FILE)
                 if (line := msgspec.json.decode(text, type=_Line)).stamp == stamp:
                     attempt = decode_attempt(line.attempt)
                     found.setdefault(line.key, Series(line.build)).attempts[attempt.id] = attempt

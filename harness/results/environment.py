@@ -23,6 +23,7 @@ from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.planted_bugs.apply import REVISION, current
 from sunder.history import blocks, limits
+from sunder.history.versions import RUN
 
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
 
@@ -102,6 +103,7 @@ def describe(system: str = "") -> dict[str, Any]:
     """Returns the environment as JSON values. Histories leave it out, so that equal seeds give equal histories."""
     variant = current()
     return {
+        "format_version": RUN.version,
         "python": platform.python_version(),
         "implementation": platform.python_implementation(),
         "platform": platform.platform(),

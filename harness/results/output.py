@@ -5,8 +5,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
+from sunder.history import versions
 
 FORMAT = "sunder-results"
 
@@ -31,7 +31,7 @@ OPTIONAL = ("again", "planted_bug", "addresses")
 def project(result: Result, keys: Sequence[str], **more: Any) -> dict[str, Any]:
     """Returns one of the forms of a result. `more` has the values that only the caller knows."""
     checks = result.checks if keys is SAVED else {each.checker: each for each in result.checks}
-    overrides = {"format": FORMAT, "version": run_files.VERSION, "results": checks, **more}
+    overrides = {"format": FORMAT, "version": versions.RESULTS.version, "results": checks, **more}
     values = {key: overrides[key] if key in overrides else getattr(result, key) for key in keys}
     return {key: value for key, value in values.items() if value or key not in OPTIONAL}
 

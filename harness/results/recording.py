@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import gzip
 import html
 import os
 import shlex
@@ -32,7 +31,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
-from sunder.harness.explain import explanation, stacks, unusual
+from sunder.harness.explain import explanation, unusual
 from sunder.harness.explain.case import list_lines
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
@@ -123,9 +122,9 @@ class Recording:
         if recorded.journal and (recorded.is_cut or not (self.folder / run_files.HISTORY).exists()):
             more[run_files.HISTORY] = compress(recorded.journal)
         if recorded.capture:
-            more[run_files.CAPTURE] = gzip.compress(recorded.capture, 1, mtime=0)
+            more[run_files.CAPTURE] = capture.compress(recorded.capture)
         if recorded.changes:
-            more[run_files.CHANGES] = gzip.compress(recorded.changes, 1, mtime=0)
+            more[run_files.CHANGES] = capture.compress(recorded.changes)
         for verdict in result.checks:
             more |= find_checker(verdict.checker).list_files(verdict)
         self.conclude(result, more)
@@ -343,7 +342,7 @@ def read_evidence(run: run_folder.SavedRun) -> explanation.Evidence:
         run.environment,
         partial(next_steps.look_closer, run),
         polls=capture.read(run.folder / run_files.CHANGES),
-        stacks=run_folder.read_optional(run.folder / run_files.STACKS, list[stacks.Stacks]) or [],
+        stacks=run_folder.read_stacks(run.folder),
         no_stack=_describe_no_stack(run.settings),
     )
 

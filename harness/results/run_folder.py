@@ -2,8 +2,9 @@
 
 import os
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -17,11 +18,12 @@ from sunder.harness.config.fault_schedule import join_lines
 from sunder.harness.config.project.place import find_file
 from sunder.harness.config.settings import Settings
 from sunder.harness.explain.needs import Needs
+from sunder.harness.explain.stacks import Stacks
 from sunder.harness.judging import migrations, run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.results import output
-from sunder.history import limits
+from sunder.history import capture, limits, versions
 
 T = TypeVar("T")
 
@@ -47,10 +49,6 @@ class SavedRun(msgspec.Struct, frozen=True):
     def not_copied(self) -> list[str]:
         """The user's files that the client read, but that are not in the run folder."""
         return self.environment.get("not_copied", [])
-
-
-class _Version(msgspec.Struct):
-    version: int = run_files.VERSION
 
 
 class _Environment(msgspec.Struct):
@@ -130,23 +128,26 @@ def find_run(path: Path) -> Path:
 def read_run(path: Path) -> SavedRun:
     """Reads the settings, results and environment of a run. Raises UsageError if they cannot be read."""
     folder = find_run(path)
+    environment: dict[str, Any] = {}
+    if (folder / run_files.ENVIRONMENT).is_file():
+        environment = _read_environment(folder / run_files.ENVIRONMENT)
+    for file in (folder / run_files.CAPTURE, folder / run_files.CHANGES):
+        versions.CAPTURE.check(capture.read_version(file), UsageError, file)
     content = _content(folder / run_files.SETTINGS, dict[str, Any])
     settings = configuration.read_saved_settings(content, source=str(folder / run_files.SETTINGS))
     # Save replays in the same directory as the run, unless the run was moved.
     if os.path.isdir(runs := str(content.get("runs"))) and folder.resolve().parent.parent.samefile(runs):
         settings = msgspec.structs.replace(settings, runs=runs)
     result = _read_result(folder / run_files.RESULTS) if (folder / run_files.RESULTS).is_file() else None
-    environment: dict[str, Any] = {}
-    if (folder / run_files.ENVIRONMENT).is_file():
-        environment = _read_environment(folder / run_files.ENVIRONMENT)
     if chosen := environment.get(FAILURE):
         environment[FAILURE] = migrations.migrate_chosen(chosen, result.anomalies if result else ())
     return SavedRun(folder, settings, result, environment)
 
 
 def _read_environment(path: Path) -> dict[str, Any]:
-    """Reads an environment.json file. Raises UsageError if it is damaged."""
+    """Reads an environment.json file. Raises UsageError if it is damaged, or from a newer release."""
     environment = _content(path, dict[str, Any])
+    versions.RUN.check(environment.get("format_version"), UsageError, path)
     try:
         msgspec.convert(environment, _Environment)
     except msgspec.ValidationError as problem:
@@ -156,11 +157,10 @@ def _read_environment(path: Path) -> dict[str, Any]:
 
 def _read_result(path: Path) -> Result:
     """Reads a results.json file. Raises UsageError if it is damaged, or has another version."""
-    version = _content(path, _Version).version
-    if version != run_files.VERSION:
-        raise UsageError(f"{path}: {limits.describe_other_version(version, run_files.VERSION)}")
+    fields = _content(path, dict[str, msgspec.Raw])
     try:
-        result = output.parse_saved(_content(path, dict[str, msgspec.Raw]))
+        versions.RESULTS.check(msgspec.json.decode(fields.get("version", b"null")), UsageError, path)
+        result = output.parse_saved(fields)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
         raise UsageError(f"{path} cannot be read: {problem}") from None
     return msgspec.structs.replace(
@@ -184,13 +184,35 @@ def read_optional(path: Path, kind: type[T]) -> T | None:
         return None
 
 
+def read_stacks(folder: Path) -> list[Stacks]:
+    """Reads the stacks that replays have taken. Leaves out what is damaged."""
+    return _read_items(folder / run_files.STACKS, versions.STACKS, Stacks)
+
+
 def read_needs(folder: Path, system: str, anomalies: Sequence[Anomaly]) -> list[Needs]:
     """Reads what experiments have shown about the anomalies of a run. Leaves out what is damaged."""
-    found: list[Needs] = []
-    for each in read_optional(folder / run_files.NEEDS, list[dict[str, Any]]) or ():
+    migrate = partial(migrations.migrate_needs, system=system, anomalies=anomalies)
+    return _read_items(folder / run_files.NEEDS, versions.NEEDS, Needs, migrate)
+
+
+def _read_items(
+    path: Path,
+    format: versions.Format,
+    kind: type[T],
+    migrate: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+) -> list[T]:
+    """Reads the result of `encode_items`. Raises UsageError if a newer release has added an item."""
+    found: list[T] = []
+    for each in read_optional(path, list[dict[str, Any]]) or ():
+        format.check(each.get("version"), UsageError, path)
         with suppress(msgspec.ValidationError):
-            found.append(msgspec.convert(migrations.migrate_needs(each, system, anomalies), Needs))
+            found.append(msgspec.convert(migrate(each), kind))
     return found
+
+
+def encode_items(format: versions.Format, items: Iterable[object]) -> bytes:
+    """Returns a JSON list. Each item has its own version, because any later release may add one to a run."""
+    return msgspec.json.encode([*map(format.stamp, items)])
 
 
 def refuse_links(folder: Path) -> None:

@@ -170,9 +170,9 @@ def test_paths_that_cannot_be_read_are_reported(tmp_path: Path) -> None:
         (b'[{"format":"sunder-history"}]\n', "not a history written by sunder"),
         (
             b'{"format":"sunder-history","version":2}\n',
-            "has format version 2, but this release of sunder reads only version 1",
+            "has format version 2, but this release reads only up to version 1: upgrade sunder",
         ),
-        (b'{"format":"sunder-history"}\n', "the version 1"),
+        (b'{"format":"sunder-history"}\n', "and a version"),
         (b'{"format":"sunder-history","version":1,"seed":"x"}\n', "Expected `int`, got `str` - at `$.seed`"),
         (b"[" * 100_000, "not a history written by sunder"),
         (b'{"format":' + b"9" * 10_000 + b"}", "not a history written by sunder"),

@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.verdict import Valid, Verdict
-from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.results import output
+from sunder.history import versions
 
 FILE = "results.schema.json"
 """The file in docs/ that `tests/support/reference.py` writes."""
@@ -49,14 +49,14 @@ def schema() -> dict[str, Any]:
     for name, (description, keys, _) in FORMS.items():
         parts[name]["description"] = description
         parts[name]["required"] = [key for key in keys if key not in output.OPTIONAL]
-        parts[name]["properties"]["version"] = {"const": run_files.VERSION}
+        parts[name]["properties"]["version"] = {"const": versions.RESULTS.version}
     # Fields with a default are always written, so they are required too.
     for name in ("Verdict", "Anomaly"):
         parts[name]["required"] = list(parts[name]["properties"])
     parts["Saved"]["properties"]["format"] = {"const": output.FORMAT}
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
-        "title": f"Results of sunder, version {run_files.VERSION}",
+        "title": f"Results of sunder, version {versions.RESULTS.version}",
         "$ref": "#/$defs/Saved",
         "$defs": parts,
     }

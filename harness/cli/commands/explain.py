@@ -45,6 +45,7 @@ from sunder.harness.judging.resource_limits import ResourceLimits, TimeIsUp, at_
 from sunder.harness.judging.result import Result
 from sunder.harness.results import next_steps, recording, run_folder, shrunk_runs
 from sunder.harness.results.run_folder import SavedRun
+from sunder.history import versions
 from sunder.history.plural import count
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
@@ -252,7 +253,7 @@ def _add_needs(
         return evidence
     known = [*(each for each in evidence.needs if not each.is_about(subject.anomaly)), new]
     with _saving(saved):
-        run_folder.write_file(saved.folder / run_files.NEEDS, msgspec.json.encode(known))
+        run_folder.write_file(saved.folder / run_files.NEEDS, run_folder.encode_items(versions.NEEDS, known))
     return dataclasses.replace(evidence, needs=known)
 
 

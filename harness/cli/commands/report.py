@@ -75,7 +75,7 @@ def report(
 def _write_pcap(path: Path, file: Path) -> None:
     from sunder.harness.results import pcap
 
-    events = capture.read(run_folder.find_run(sources.open_source(path)) / run_files.CAPTURE)
+    events = capture.read(run_folder.read_run(sources.open_source(path)).folder / run_files.CAPTURE)
     if not events:
         raise UsageError(
             f"{path} has no readable capture of messages: give a red run in lockstep or in the simulator"

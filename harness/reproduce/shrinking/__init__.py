@@ -43,7 +43,9 @@ from sunder.harness.reproduce.shrinking.pinning import Pinner
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
 from sunder.harness.results import run_folder, shrunk_runs
 from sunder.harness.results.recording import Recording
+from sunder.harness.results.run_folder import encode_items
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
+from sunder.history import versions
 from sunder.history.plural import count
 from sunder.nemeses.schedule import Schedule
 from sunder.timeline.episodes import timeline_of
@@ -374,7 +376,8 @@ def save(source: Input, settings: Settings, shrunk: Shrunk, folder: Path | None 
         shrunk_runs.ORIGINAL: original,
         run_folder.FAILURE: failure,
     }
-    more = {run_files.NEEDS: msgspec.json.encode(_list_causes(shrunk))} if shrunk.needed_settings else {}
+    causes = _list_causes(shrunk) if shrunk.needed_settings else []
+    more = {run_files.NEEDS: encode_items(versions.NEEDS, causes)} if causes else {}
     recording.report(recording.save(shrunk.result, more))
     return recording
 

@@ -61,7 +61,7 @@ def test_a_file_of_another_format_version_is_refused(calm: Path, command: str, n
     (calm / "schedule.json").write_text(schedule_text(calm))
     file = calm / name
     file.write_bytes(re.sub(rb'"version": ?\d', b'"version": 0', read_text(file), count=1))
-    assert f"{name}: the file has format version 0, but this release" in refused([command, str(calm)])
+    assert re.search(f"{name}: the \\w+ has format version 0, but", refused([command, str(calm)]))
 
 
 @pytest.mark.parametrize("words", [["--times", "2"], ["--time", "5s"]], ids=lambda words: words[0])

@@ -20,6 +20,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Attempts, Result
 from sunder.harness.results import output, run_folder
 from sunder.harness.results.recording import Recording
+from sunder.history import versions
 
 DOCS = TOP / "docs" / "reference"
 SCHEMA: dict[str, Any] = msgspec.json.decode((DOCS / schema.FILE).read_bytes())
@@ -88,7 +89,7 @@ def test_every_field_is_documented() -> None:
     for kind in (Verdict, Anomaly, Edge, Attempts):
         for field in msgspec.structs.fields(kind):
             assert f"`{field.encode_name}`" in page, (kind, field.name)
-    assert f"`{output.FORMAT}`, {run_files.VERSION}" in page
+    assert f"`{output.FORMAT}`, {versions.RESULTS.version}" in page
     assert all(str(v) in page for v in Valid)
     assert CHECKERS
 
@@ -111,5 +112,5 @@ def test_results_of_another_version_are_refused_in_a_sentence(tmp_path: Path, ve
     with pytest.raises(UsageError) as problem:
         run_folder.read_run(saved(tmp_path, version=version))
     told = str(problem.value)
-    assert f"has format version {version}, but this release of sunder reads only version 2" in told
-    assert "use the release that wrote it" in told
+    assert f"has format version {version}, but" in told
+    assert told.endswith({1: "use the build that wrote it", 3: "upgrade sunder"}[version])
