@@ -98,6 +98,10 @@ class Outcome(Record, frozen=True, kw_only=True):
     failures: tuple[tuple[Failure, str], ...] = ()
     """Why it is invalid, unknown or an error, each with its message. The worst comes first."""
     run: str = ""
+    is_gone: bool = False
+    """Whether its run folder has been deleted or lost. The log sets it."""
+    times: int = 1
+    """For how many similar jobs of its campaign it stands, once the log has left out the others (compaction.py)."""
     seconds: float = 0.0
     error: str = ""
     is_transient: bool = False
@@ -143,6 +147,10 @@ class Outcome(Record, frozen=True, kw_only=True):
 
     def has_warning(self, template: str) -> bool:
         return template in self.last_words or is_warning(self.lines.get(template, ""))
+
+    @property
+    def has_folder(self) -> bool:
+        return bool(self.run) and not self.is_gone
 
     @property
     def is_plain(self) -> bool:
