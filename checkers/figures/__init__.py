@@ -34,4 +34,8 @@ Convergence
     The time begins with each heal after which no harm hinders replication. checkers/health/agreement.py says how it is
     observed. The figure is the slowest heal, and says so if only answers were compared. No time is given if an anomaly
     refutes that the replicas agreed.
+
+Beside them
+    The share of stale reads comes from checkers/registers/staleness.py. The depth of the hint queue is the most hints in
+    one observation of one node. A run that is judged in windows keeps too few of these observations, and has no depth.
 """

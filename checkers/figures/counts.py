@@ -1,4 +1,4 @@
-"""The values of the three figures. Results and campaign logs store them."""
+"""The values of the figures. Results and campaign logs store them."""
 
 from __future__ import annotations
 
@@ -78,6 +78,20 @@ class SiblingCounts(msgspec.Struct, frozen=True):
         return replace(sums, most=max(self.most, other.most))
 
 
+class ReadCounts(msgspec.Struct, frozen=True):
+    """How many reads were measured, and how many of them missed a write that was acknowledged before they began."""
+
+    measured: Count = 0
+    stale: Count = 0
+
+    @property
+    def stale_share(self) -> float:
+        return self.stale / max(1, self.measured)
+
+    def __add__(self, other: ReadCounts) -> ReadCounts:
+        return ReadCounts(self.measured + other.measured, self.stale + other.stale)
+
+
 class Figures(msgspec.Struct, frozen=True, kw_only=True):
     """What a run has done to the data. A figure is None if it does not apply, or was not measured."""
 
@@ -89,6 +103,9 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     """Whether an anomaly shows that the replicas differ for good. `convergence` then has only what was measured."""
     members: dict[str, Annotated[list[Catchup], msgspec.Meta(min_length=1)]] = {}
     """How each member caught up with the others, in each comparison of their digests."""
+    reads: ReadCounts | None = None
+    hints_max: Count | None = None
+    """The most hints that one node was seen to keep at a time."""
 
     @property
     def unrefuted_convergence(self) -> Agreement | None:
@@ -100,7 +117,7 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 NOTHING_MEASURED = Figures()
 
 
-Counts = TypeVar("Counts", WriteCounts, SiblingCounts)
+Counts = TypeVar("Counts", WriteCounts, SiblingCounts, ReadCounts)
 
 
 def add_counts(counts: Iterable[Counts | None]) -> Counts | None:

@@ -1,13 +1,13 @@
 """Adds up the accounts of a history to its `Figures`."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sized
 from contextlib import suppress
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from sunder.checkers.figures.account import accounts_of
-from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts, add_counts
+from sunder.checkers.figures.counts import Fate, Figures, ReadCounts, SiblingCounts, WriteCounts, add_counts
 from sunder.checkers.figures.elements import list_element_fates
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.health.agreement import Agreement, read_agreement
@@ -27,8 +27,13 @@ Verdicts = Mapping[str, Verdict]
 def measure(history: History, verdicts: Iterable[Verdict]) -> Figures:
     """Returns the figures of a history on which the checkers have given these verdicts."""
     by_checker = {each.checker: each for each in verdicts}
-    writes, siblings = count_writes(history, by_checker), count_siblings(history, by_checker)
-    return replace(measure_convergence(history, by_checker), writes=writes, siblings=siblings)
+    return replace(
+        measure_convergence(history, by_checker),
+        writes=count_writes(history, by_checker),
+        siblings=count_siblings(history, by_checker),
+        reads=count_reads(by_checker),
+        hints_max=_unless_undecidable(lambda: _count_hints(history)),
+    )
 
 
 def count_writes(history: History, verdicts: Verdicts) -> WriteCounts | None:
@@ -42,6 +47,17 @@ def count_siblings(history: History, verdicts: Verdicts) -> SiblingCounts | None
         return None
     accounts = _unless_undecidable(lambda: accounts_of(_select_timeline(history)))
     return add_counts(each.siblings.counts for each in (accounts or {}).values())
+
+
+def count_reads(verdicts: Verdicts) -> ReadCounts | None:
+    """Returns what the checker `staleness` has counted, or None if it has measured no read."""
+    evidence = verdicts["staleness"].evidence if "staleness" in verdicts else {}
+    return ReadCounts(evidence["reads"], evidence["stale"]) if "stale" in evidence else None
+
+
+def _count_hints(history: History) -> int | None:
+    queues: list[Any] = [each.value for each in history.select_observations("hints")]
+    return max((len(each) for each in queues if isinstance(each, Sized)), default=None)
 
 
 def measure_convergence(history: History, verdicts: Verdicts) -> Figures:

@@ -227,6 +227,7 @@ def _describe_figures(figures: Figures) -> dict[str, Any]:
     """
     catchups = (each.seconds for own in figures.members.values() for each in own if not each.is_silent)
     fields = {"writes": figures.writes, "siblings": figures.siblings, "catchups": tuple(catchups)}
+    fields |= {"reads": figures.reads, "hints_max": figures.hints_max}
     time = figures.convergence
     # Replicas that neither agreed nor differed at last have no time, because some of them refused reads.
     if time is None or (time.seconds is None and not time.curve[-1][1]):

@@ -7,7 +7,7 @@ from typing import Literal
 
 import msgspec
 
-from sunder.checkers.figures.counts import SiblingCounts, WriteCounts
+from sunder.checkers.figures.counts import ReadCounts, SiblingCounts, WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
 from sunder.harness.explain.unusual import is_warning
@@ -144,6 +144,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """How long a member took to catch up, in each comparison of digests. None if it never did."""
     writes: WriteCounts | None = None
     siblings: SiblingCounts | None = None
+    reads: ReadCounts | None = None
+    hints_max: int | None = None
 
     def has_warning(self, template: str) -> bool:
         return template in self.last_words or is_warning(self.lines.get(template, ""))

@@ -32,8 +32,8 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from sunder.checkers.figures.counts import SiblingCounts, WriteCounts, add_counts
-from sunder.checkers.figures.measure import count_siblings, count_writes, measure_convergence
+from sunder.checkers.figures.counts import ReadCounts, SiblingCounts, WriteCounts, add_counts
+from sunder.checkers.figures.measure import count_reads, count_siblings, count_writes, measure_convergence
 from sunder.checkers.obligations import checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.running import check_all, run_checker
@@ -94,6 +94,7 @@ class _Window:
         "had_companions",
         "number",
         "places",
+        "reads",
         "running",
         "siblings",
         "verdicts",
@@ -113,6 +114,7 @@ class _Window:
         self.had_companions = False
         self.writes: WriteCounts | None = None
         self.siblings: SiblingCounts | None = None
+        self.reads: ReadCounts | None = None
 
     def list_places(self) -> list[tuple[int, int]]:
         return [*zip(self.places[::2], self.places[1::2], strict=True)]
@@ -245,6 +247,7 @@ class WindowJudge:
             measure_convergence(ending, {each.checker: each for each in decision.checks}),
             writes=add_counts(each.writes for each in self._windows.values()),
             siblings=add_counts(each.siblings for each in self._windows.values()),
+            reads=add_counts(each.reads for each in self._windows.values()),
         )
         return Judged(Judgement.of(decision, figures), self._illustrate(decision.checks))
 
@@ -392,7 +395,7 @@ class WindowJudge:
         judged = {name: verdict for name, (verdict, _) in found.items()}
         # An auditor's read that looks wrong may only have been stale, so it counts no loss.
         window.writes = count_writes(ended if window.verdicts.keys().isdisjoint(names) else history, judged)
-        window.siblings = count_siblings(history, judged)
+        window.siblings, window.reads = count_siblings(history, judged), count_reads(judged)
 
     def _cover(self, verdict: Verdict, *, is_counted: bool) -> None:
         """Adds the scope of a valid window to that of the run. A window that is judged again counts once."""

@@ -1,6 +1,6 @@
 """Puts the figures of a run into words. The console, the report and the summaries of a campaign share them."""
 
-from sunder.checkers.figures.counts import Figures, SiblingCounts, WriteCounts
+from sunder.checkers.figures.counts import Figures, ReadCounts, SiblingCounts, WriteCounts
 from sunder.harness.common.wording import format_seconds
 
 LOST, SIBLINGS, CONVERGENCE = "lost writes", "unresolved siblings", "convergence"
@@ -16,6 +16,33 @@ def describe_figures(figures: Figures) -> dict[str, str]:
         CONVERGENCE: describe_convergence(figures),
     }
     return {name: text for name, text in found.items() if text}
+
+
+def describe_lag(figures: Figures) -> str:
+    """Says how far the replicas lagged: the stale reads, the most siblings and the deepest hint queue.
+
+    >>> describe_lag(Figures(reads=ReadCounts(200, stale=60), siblings=SiblingCounts(most=7), hints_max=0))
+    'stale reads: 30 % of 200; most siblings: 7; hint queue: 0'
+    """
+    siblings, hints = figures.siblings, figures.hints_max
+    found = (
+        figures.reads and f"stale reads: {describe_reads(figures.reads)}",
+        siblings and siblings.most and f"most siblings: {siblings.most:,}",
+        hints is not None and f"hint queue: {hints:,}",
+    )
+    return "; ".join(each for each in found if each)
+
+
+def describe_reads(reads: ReadCounts) -> str:
+    return f"{format_share(reads.stale_share)} of {reads.measured:,}"
+
+
+def format_share(share: float) -> str:
+    """
+    >>> format_share(0), format_share(0.00123), format_share(1)
+    ('0 %', '0.12 %', '100 %')
+    """
+    return f"{100 * share:.0f} %" if share >= 0.1 else f"{100 * share:.2g} %"
 
 
 def describe_writes(writes: WriteCounts) -> str:

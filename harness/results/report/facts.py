@@ -14,7 +14,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
 from sunder.harness.judging.summary import Fact, group_obligations, list_limits, list_scope, select_facts
-from sunder.harness.results.figures import describe_figures
+from sunder.harness.results.figures import describe_figures, describe_lag
 from sunder.harness.results.report import agreement, costs
 from sunder.history import capture, plural
 from sunder.history.controls import list_controls
@@ -75,6 +75,7 @@ def list_details(result: Result) -> list[Fact]:
             ("disk", describe_file_system(history, result.verdict)),
             ("outage", costs.in_words(cost) if cost else ""),
             ("agreed", agreement.in_words(time) if time else ""),
+            ("lag", describe_lag(result.figures)),
         ]
     )
 

@@ -48,6 +48,16 @@ def test_the_console_the_report_and_json_show_the_same_figures(workdir):
         assert f"<dt>{name}</dt><dd>{value.partition(' (')[0]}" in Path("runs/latest/report.html").read_text()
 
 
+def test_a_run_shows_its_stale_reads_its_most_siblings_and_its_hint_queue(workdir):
+    words = "run --workload sessions --nemesis partition --time 3s --seed 1 --verbose"
+    out = " ".join(printed(words.split()).out.split())
+    result = sunder.check("runs/latest")
+    reads, queues = result.figures.reads, result.history.select_observations("hints")
+    assert 0 < reads.stale < reads.measured
+    assert result.figures.hints_max == max(len(each.value) for each in queues) > 0
+    assert f"% of {reads.measured}; most siblings: {result.figures.siblings.most}; hint queue: " in out
+
+
 @pytest.mark.parametrize(("plant", "code", "status"), [([], 0, "met"), (["--plant", "no-dots"], 1, "broken")])
 def test_a_preset_that_truncates_on_purpose_still_judges_siblings(workdir, plant, code, status):
     printed(["run", "--preset", "pruned-clocks", "--seed", "427199313209", *plant], code)
