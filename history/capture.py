@@ -155,11 +155,9 @@ def read(file: Path) -> list[Event]:
     """
     versions.CAPTURE.check(read_version(file), Malformed, file)
     try:
-        events = unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
+        return unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
     except (OSError, ValueError, Malformed):
         return []
-    _migrate_notes(events)
-    return events
 
 
 def unpack(content: bytes) -> list[Event]:
@@ -170,28 +168,34 @@ def unpack(content: bytes) -> list[Event]:
         if head[0] == _LONG_ARRAY and int.from_bytes(head[1:]) > BYTES_MAX // EVENT_BYTES:
             return []  # no run keeps so many events, and they could fill the memory
         events = msgspec.msgpack.decode(encoded, type=list[Event])
+        is_version_1 = _VERSION_1.match(memoryview(encoded)[:6]) is not None
     except (ValueError, msgspec.MsgspecError, RecursionError):
         return []
     for each in events:
         each.at_ns -= zero_ns
         each.done_ns = None if each.done_ns is None else each.done_ns - zero_ns
-    return sorted(events, key=lambda each: each.at_ns)
+    events.sort(key=lambda each: each.at_ns)
+    return _migrate(events) if is_version_1 else events
 
 
-# Captures of earlier releases
-
-_DAMAGED_FILE = re.compile(r"the disk (?:fails an fsync of (.+): a power loss .*|.* writes to (.+))")
+# Version 1
 
 
-def _migrate_notes(capture: Sequence[Event]) -> None:
-    """Gives starts, exits and the work of disk faults their own kinds. They were notes, and no `loss` followed them.
+class PartialCapture(list[Event]):
+    """The events of a capture of version 1, which has only messages, log lines, writes, syncs and notes.
 
-    A fault also gets the path of its file. Otherwise, a later sync would seem to save the writes that it has dropped.
+    It lacks the offsets of writes, all that destroys or renames data, and the steps of the built-in store. So it cannot
+    tell what a node still had on its disk, nor whether a replay does the same as the run.
     """
-    if not any(
-        each.kind == "note" and each.content.startswith((b"the process ", b"the disk ")) for each in capture
-    ):
-        return
+
+
+_VERSION_1 = re.compile(rb"(?:[\x91-\x9f]|\xdc..|\xdd....)\x97", re.DOTALL)
+"""Matches the beginning of an array of events with seven fields. Early files of version 2 state no version either."""
+_FAILED_SYNC = re.compile(r"the disk fails an fsync of (.+): a power loss .*")
+
+
+def _migrate(capture: Sequence[Event]) -> PartialCapture:
+    """Gives starts, exits and the work of disk faults their own kinds. They were notes. A failed sync also gets its path."""
     paths: dict[tuple[str, str], str] = {}
     for event in capture:
         text = event.content.decode(errors="replace") if event.kind == "note" else ""
@@ -201,5 +205,6 @@ def _migrate_notes(capture: Sequence[Event]) -> None:
             event.kind = "start" if text.endswith(" starts") else "exit"
         elif text.startswith("the disk "):
             event.kind = "disk"
-            if file := _DAMAGED_FILE.fullmatch(text):
-                event.target = paths.get((event.node, basename(file[1] or file[2])), "")
+            if file := _FAILED_SYNC.fullmatch(text):
+                event.target = paths.get((event.node, file[1]), "")
+    return PartialCapture(capture)

@@ -22,7 +22,7 @@ from sunder.harness.explain.traffic import Traffic, shorten
 from sunder.harness.explain.unusual import is_warning
 from sunder.harness.explain.values import Pattern
 from sunder.history.alarms import CONTROL_LINE
-from sunder.history.capture import Event
+from sunder.history.capture import Event, PartialCapture
 from sunder.history.history import NEVER, Operation
 from sunder.history.op import NEMESIS, PROBE, SETTLE
 from sunder.timeline.operations import READS, get_written_value
@@ -60,6 +60,7 @@ class Case:
         self, run: RunData, anomaly: Anomaly, events: Sequence[Event], logged: Sequence[Line] = ()
     ) -> None:
         self.run, self.anomaly, self.events, self._logged = run, anomaly, events, logged
+        self.is_partial = isinstance(events, PartialCapture)
         self.wording, self.witness = run.text(anomaly), run.witness(anomaly)
         self.faults = [each for each in run.faults if each.injected]
         pauses = [

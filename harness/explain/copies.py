@@ -107,6 +107,7 @@ class Ledger:
 
     def __init__(self, case: Case, write: Operation, end_ns: int, *, decodes: bool) -> None:
         self._traffic, self._events, self._decodings = case.traffic, case.events, SEARCHED_MAX * decodes
+        self._is_partial = case.is_partial
         every = case.list_writes(write.key) if write.f == "put" else []
         rivals = [o for o in every if o.index != write.index and (o.type != "ok" or o.end > write.index)]
         later = list_values(o for o in rivals if o.index > write.end)
@@ -177,8 +178,8 @@ class Ledger:
                 self._link(holder, live, at)
             case "sync" if event.done_ns is not None:
                 _sync(linked if event.target else live, event, event.done_ns)
-            case "disk":
-                for each in linked:
+            case "disk":  # in a partial capture, no `loss` says which copies the fault has spared
+                for each in live if self._is_partial and not event.target else linked:
                     each.can_sync = False
             case _:
                 pass
@@ -266,7 +267,11 @@ def find(case: Case, answer: Finding) -> Finding:
         )
         if any(each.count_reached(in_files=in_files) >= required for each in chain([ledger], controls)):
             judged = _Copies(case, write, ledger, required)
-            return judged.find_in_files(answer) if in_files else judged.find_in_messages(answer, write)
+            if not in_files:
+                return judged.find_in_messages(answer, write)
+            if case.is_partial:
+                return judged.find_in_partial_capture(answer, write)
+            return judged.find_in_files(answer)
     has_files = any(each.kind == "write" for each in case.events)
     return replace(answer, lacks=[_describe_obstacle(case, write, required)] if has_files else [])
 
@@ -323,6 +328,45 @@ class _Copies:
             (at for at in later if events[at].node == node and events[at].kind in ("write", "exit")), None
         )
         return at if at is not None and events[at].kind == "exit" else None
+
+    def find_in_partial_capture(self, answer: Finding, write: Operation) -> Finding:
+        """Says where the copies were at the acknowledgement. The capture does not show what was left of them later.
+
+        Blames the acknowledgement only if a fault of a disk has met a copy that was not synced yet.
+        """
+        case, events, ledger = self._case, self._events, self._ledger
+        hits: dict[str, int] = {}
+        for at in ledger.period:
+            node = events[at].node
+            if (
+                events[at].kind == "disk"
+                and node in ledger.holders
+                and ledger.find_stage(node, at) == "written"
+            ):
+                hits.setdefault(node, at)
+        if not (found := hits and self._accuse_acknowledgement()):
+            at = case.traffic.between(-NEVER, write.end_ns)[-1]
+            stages = f"{self._write} was acknowledged at {clock(write.end_ns)}. By then, {ledger.describe_stages(at)}."
+            found = replace(answer, clues=[*answer.clues[:1], stages, *answer.clues[1:]])
+        losses = [
+            each
+            for node, at in hits.items()
+            for each in crashes.describe_disk(case, node, events[at].at_ns, events[at].at_ns)
+        ]
+        found = self._add_copies(
+            replace(found, clues=[*found.clues, *losses], events=[*hits.values(), *found.events])
+        )
+        remarks = {at: self._describe_sync(at) for at in found.remarks}
+        return replace(found, remarks=remarks)
+
+    def _describe_sync(self, written: int) -> str:
+        """Says whether a node synced its first copy before it stopped. A later sync may cover other bytes."""
+        events, node = self._events, self._events[written].node
+        later = (events[at] for at in range(written, self._ledger.period.stop))
+        end_ns = next((e.at_ns for e in later if e.node == node and e.kind in ("exit", "disk")), NEVER)
+        if (synced_ns := self._ledger.holders[node].copies[0].synced_ns) < end_ns:
+            return f"synced at {clock(synced_ns)}"
+        return "" if end_ns == NEVER else f"still unsynced at {clock(end_ns)}"
 
     def find_in_files(self, answer: Finding) -> Finding:
         holders = self._ledger.list_holders(self._last)

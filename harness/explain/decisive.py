@@ -28,6 +28,10 @@ from sunder.history.capture import Event
 
 NO_EVENT = "No single event of this run is decisive."
 EARLIER = "Another anomaly of this run began earlier, and may be the cause:"
+PARTIAL = (
+    "An earlier release has saved this run. Its capture does not show what was destroyed on the disks, and gives no stack. "
+    "`sunder replay` makes a run with a full capture."
+)
 OTHERS_MAX = 3
 
 
@@ -51,6 +55,8 @@ def examine(
         found = _add_earlier_failure(case, crashes.find(case), others)
     else:
         found = _follow_value(case, polls)
+    if case.is_partial:
+        return case, replace(found, lacks=[*found.lacks, PARTIAL])
     is_decided = found.event is not None or found.is_hang or found.clues or found.lacks
     return case, found if is_decided or not events else replace(found, lacks=[NO_EVENT])
 
@@ -75,7 +81,7 @@ def _add_earlier_failure(case: Case, crash: Finding, others: Sequence[Anomaly]) 
 
 def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
     """Analyzes a wrong value: from the recorded steps for the built-in store, and otherwise from the captured bytes."""
-    life, mistake = follow_failure(case.run, case.anomaly, case.events, polls)
+    life, mistake = follow_failure(case.run, case.anomaly, () if case.is_partial else case.events, polls)
     if mistake and mistake.event is not None:
         return replace(case.blame(mistake.event, mistake.clues, mistake.others), life=life)
     if mistake or (life and (life.rows or life.unknown)):

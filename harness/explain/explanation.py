@@ -142,6 +142,8 @@ def explain(
 
 def find_moment(case: Case, finding: Finding) -> Moment | None:
     """Returns where a replay must stop to take the stacks for a finding. Returns None if no thread of a node caused the event."""
+    if case.is_partial:
+        return None
     if finding.event is None:
         return Moment(finding.node, finding.at_ns) if finding.is_hang and case.events else None
     event = case.events[finding.event]

@@ -13,6 +13,7 @@ from sunder.harness.common import scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
+from sunder.harness.explain.decisive import PARTIAL
 from sunder.harness.explain.stacks import Moment, Stacks, summarize
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
@@ -140,6 +141,8 @@ def take_stacks(source: Input, test: Test, moment: Moment, events: Sequence[Even
     found = Stacks(moment, lacks=NO_THREAD)
     if moment.node not in (*test.nodes, *test.supporting_nodes):
         raise UsageError(f"{printable(moment.node)} is no node of this run")
+    if isinstance(events, capture.PartialCapture):
+        return Stacks(moment, lacks=PARTIAL)
     recent: int | None = None
 
     def read_frames(stacks: list[list[FrameType]]) -> None:

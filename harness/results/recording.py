@@ -321,8 +321,16 @@ def write_report(
         ),
     )
     run_folder.write_file(file or folder / run_files.REPORT, page)
+    if _has_lost_evidence(folder, evidence):
+        texts.pop(run_files.WHY, None)
     run_folder.write_files(folder, {} if file else texts)
     return file or folder / run_files.REPORT
+
+
+def _has_lost_evidence(folder: Path, evidence: explanation.Evidence) -> bool:
+    """Whether the saved explanation may say more than a new one, because the capture is damaged or of an earlier release."""
+    is_whole = evidence.events and not isinstance(evidence.events, capture.PartialCapture)
+    return not is_whole and all((folder / each).exists() for each in (run_files.CAPTURE, run_files.WHY))
 
 
 def renew_report(run: run_folder.SavedRun, history: History, file: Path | None = None) -> Path:

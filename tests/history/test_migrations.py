@@ -67,6 +67,7 @@ def test_the_notes_of_a_capture_get_their_kinds(tmp_path):
     """02dbbeb03 has captured these events, with seven fields each."""
     happened = [
         ("write", "/var/lib/sunder/records", b'3d8fe71b {"Key":"k6","Value":"31"}\n'),
+        ("note", "", b"the disk fails an fsync of records: a power loss will drop 1 of its writes"),
         ("note", "", b"loses power: no sync completes from now on"),
         ("note", "", b"the process kv ends"),
         ("note", "", b"the disk drops 4 and tears 1 of the last 10 writes to records"),
@@ -75,5 +76,6 @@ def test_the_notes_of_a_capture_get_their_kinds(tmp_path):
     events = [(at, kind, "n2", target, text, None, None) for at, (kind, target, text) in enumerate(happened)]
     (file := tmp_path / "capture").write_bytes(capture.pack(msgspec.msgpack.encode(events), 0))
     read = capture.read(file)
-    assert [each.kind for each in read] == ["write", "note", "exit", "disk", "start"]
-    assert read[3].target == "/var/lib/sunder/records"
+    assert [each.kind for each in read] == ["write", "disk", "note", "exit", "disk", "start"]
+    assert isinstance(read, capture.PartialCapture)
+    assert read[1].target == "/var/lib/sunder/records"
