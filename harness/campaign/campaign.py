@@ -36,6 +36,7 @@ from sunder.harness.campaign.records import (
     Trace,
 )
 from sunder.harness.campaign.repository import Checkout, copy_repository, explain
+from sunder.harness.campaign.source import Source
 from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.common import screen
 from sunder.harness.common.cpu_clock import CpuShare
@@ -49,7 +50,6 @@ from sunder.harness.reproduce.executor import STOPPED, Build, Executor, NoAnswer
 from sunder.harness.reproduce.other_failures import list_attempts
 from sunder.harness.results import environment
 from sunder.harness.results.recording import discard_folder, point_latest
-from sunder.history.op import OWN_SYSTEMS
 from sunder.history.stored import without_gc
 
 SEEDS = 10**12
@@ -72,7 +72,7 @@ class Campaign:
         self.plan, self.log, self.budget = plan, log, budget
         self.build = Build(planted_bug=plan.planted)
         self.executor = Executor(plan.workers, cluster and cluster.list_workers, self._watch)
-        self.hashes: dict[str, str] = {}
+        self.identity: hashes.Identity
         self.summary: Summary
         self.planner: Planner
         self.self_test: self_test.SelfTest
@@ -82,15 +82,15 @@ class Campaign:
         self._counts, self._folders, self._announced = Counter[Valid](), Counter[object](), set[object]()
         self._refresh_at, self._cpu = 0.0, CpuShare()
 
-    def begin(self, *, resume: bool) -> bool:
-        """Begins a new campaign, or continues the last one. Returns whether it is new.
+    def begin(self, source: Source | None, *, resume: bool) -> bool:
+        """Begins a new campaign, or continues the last one. Returns whether it is new. `source` is that of its build command.
 
         Raises UsageError if the last one has tested another build.
         """
         self._judge_begun_jobs()
         started = self.plan.describe(_now(), secrets.randbelow(SEEDS))
         started = replace(started, self_test=(sabotages := self_test.make_plan(self.plan)))
-        self.hashes = hashes.hash_build(self.plan.configurations)
+        self.identity = hashes.Identity(self.plan.configurations, source)
         if (last := self.log.select(Started)) and resume:
             self._check_build(last[-1])
             started = replace(started, at=last[0].at, first_seed=last[0].first_seed)
@@ -99,7 +99,8 @@ class Campaign:
             self._report()
         self._is_resumed = bool(last and resume)
         self.log.append(started, begins_campaign=not self._is_resumed)
-        self.log.append(Hashes(hashes=dict(self.hashes)))
+        for record in self.identity.records:
+            self.log.append(record)
         failpoints = Counter[str]()
         for each in (each for each in list_reports(self.log.records) if each.campaign < self.log.campaign):
             failpoints.update(each.failpoints)
@@ -118,9 +119,8 @@ class Campaign:
         that other commands have saved after `since`.
         """
         nights = {each.last_seen.campaign for each in self.summary.unproved}
-        self._hash_inputs(
-            hashes.merge(each for each in select(self.log.records, Hashes) if each.campaign in nights)
-        )
+        earlier = (each for each in select(self.log.records, Hashes) if each.campaign in nights)
+        self._hash_inputs({name for each in earlier for name in each.hashes})
         for entry in list_entries(self.log.records, self.plan.notes):
             for run in (run for run in entry.all_runs if run.job.run):
                 for folder in {run.job.run, run.folder}:
@@ -149,8 +149,8 @@ class Campaign:
         return self.summary.previous is None and not (self._is_resumed or self.plan.base)
 
     def _check_build(self, last: Started) -> None:
-        then = hashes.merge(self.log.select(Hashes))
-        changed = hashes.list_changes(then, self.hashes) if last.base == self.plan.base else ["the base"]
+        then = self.log.select(Hashes)
+        changed = self.identity.list_changes_since(then) if last.base == self.plan.base else ["the base"]
         options = {(each.system, each.options) for each in self.plan.configurations}
         if any((each.system, each.options) not in options for each in last.configurations.values()):
             changed.append("the database or its options")
@@ -160,7 +160,6 @@ class Campaign:
                 f"{join_items(changed, 3)} changed after campaign {last.campaign} began: "
                 "leave out --resume to test the new build, or go back to the old one"
             )
-        self.hashes |= then
 
     def run(self) -> None:
         """Works until the budget is spent, or nothing is left to do. Raises MachineProblem if it cannot go on."""
@@ -202,7 +201,7 @@ class Campaign:
             others = {each.failure.symptom for each in self.summary.entries if each.id != entry.id}
             others.update(*(note.symptoms for note in self.plan.notes.values() if note.is_decision))
             repeater = self._make_repeater(entry, entry.example, end)
-            key = self.summary.started.at, sorted(self.hashes.items())
+            key = self.summary.started.at, sorted(hashes.merge(self.identity.records).hashes.items())
             try:
                 found = small_runs.recheck(entry, repeater, self.build, own, key, others)
             except UsageError as problem:  # its folder is gone, damaged, or from another release
@@ -335,7 +334,7 @@ class Campaign:
                 while not end.has_passed() and list_work() and step(checkout):
                     self._refresh()
             if checkout.is_restored:  # rebuilding the same code may give a binary with another hash
-                self.hashes |= self._hash_users_build()
+                self.identity.accept_rebuild()
         except subprocess.CalledProcessError as problem:
             screen.note(f"no earlier commit can be tested: {explain(problem)}")
             self.plan = replace(self.plan, repository=None)
@@ -436,9 +435,8 @@ class Campaign:
             self._refresh()
 
     def _hash_inputs(self, names: Iterable[str]) -> None:
-        if new := hashes.hash_inputs(each for each in names if each not in self.hashes):
-            self.hashes |= new
-            self.log.append(Hashes(hashes=new))
+        if record := self.identity.add_inputs(names):
+            self.log.append(record)
 
     def _judge_begun_jobs(self) -> None:
         """Judges the jobs that were running when a command was stopped or killed."""
@@ -541,14 +539,10 @@ class Campaign:
 
         Such a campaign cannot be valid, and cannot be resumed.
         """
-        now = self._hash_users_build()
-        if changed := [name for name, digest in now.items() if self.hashes.get(name, digest) != digest]:
+        if changed := self.identity.list_replaced():
             doubt = f"{join_items(changed, 3)} changed while it ran, so start a new one"
             self.log.append(Hashes(hashes=dict.fromkeys(changed, hashes.SEVERAL)))
             self.log.append(replace(self.summary.started, doubt=doubt))
-
-    def _hash_users_build(self) -> dict[str, str]:
-        return hashes.hash_build(each for each in self.plan.configurations if each.system not in OWN_SYSTEMS)
 
 
 def _now() -> datetime:

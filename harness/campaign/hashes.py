@@ -1,113 +1,257 @@
-"""Identifies a build by the hashes of what runs: the test's code, and the files or images of the nodes.
+"""The identity of a build, for campaigns and for `sunder fixed`.
 
-So a change to the docs does not count as a new build, but a changed binary does, even if git does not track it.
+A build has parts, each with the hash of its bytes (parts.py). Many tools give other bytes each time, so a build also has a
+source (source.py). A part is *built* if it is made from that source: by the build command, or by Compose.
+
+Two builds are the same if they share their options, and no part has changed. If they share their source, their built parts
+count as unchanged. Two builds that are the same as a third one are the same too.
+
+So a change to the docs makes no new build. A new release or a pulled image does, even at the same commit.
 """
 
+from __future__ import annotations
+
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from hashlib import sha256
 from pathlib import Path
 from tempfile import gettempdir
 
-from xxhash import xxh3_64, xxh3_64_hexdigest
+from msgspec.structs import replace
 
-from sunder.harness.campaign.records import Hashes
-from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.config import plugins
-from sunder.harness.config.objects import make_test
+from sunder.harness.campaign.parts import (
+    ON_NODES,
+    Part,
+    list_node_parts,
+    list_other_files,
+    list_test_parts,
+    read_part,
+)
+from sunder.harness.campaign.records import Hashes, Started
+from sunder.harness.campaign.source import Source, list_ignored, read_source
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.spec.database import Database
-from sunder.harness.results import environment
-from sunder.harness.worlds.containers.world import ContainerWorld
-from sunder.harness.worlds.nodes.programs import Programs
-from sunder.harness.worlds.nodes.world import RealWorld
+from sunder.harness.results.environment import DIRTY
+from sunder.harness.worlds.containers import compose
+from sunder.harness.worlds.nodes.programs import RELEASES
 from sunder.history.op import OWN_SYSTEMS
-
-CHUNK_BYTES = 1 << 20
 
 SEVERAL = "several"
 """Stands for the hash of a part that has changed while a campaign ran."""
 
+OF_RUNNER = re.compile(
+    r"(PWD|HOME|PATH|USER|TMPDIR|HOSTNAME)$|(GITHUB|RUNNER|CI)_|(.*_)?(DATE|TIME|TIMESTAMP)$"
+)
+"""Matches the variables that say where and when a build runs, and not what it makes."""
 
-def hash_build(configurations: Iterable[Settings]) -> dict[str, str]:
-    """Returns a hash for each part of the build, by its name. Leaves out what cannot be found now: the jobs report that."""
-    test_files = {os.path.relpath(each): _hash_path(each) for each in plugins.list_test_files()}
-    found = plugins.hash_plugins() | test_files
-    for each in {(s.system, s.world, s.options, s.compose): s for s in configurations}.values():
-        if each.system in OWN_SYSTEMS:
-            found["sunder"] = environment.build().source
-            continue
-        with suppress(UsageError, MachineProblem, OSError):
-            for name, digest in _hash_nodes(each):
-                found.setdefault(name, digest)
-    return found
+OF_SYSTEM = ("/bin/", "/etc/", "/lib/", "/lib64/", "/sbin/", "/usr/")
 
 
-def hash_inputs(names: Iterable[str]) -> dict[str, str]:
-    """Returns the hashes of the files that a run has read. Lockstep reports these files, even if no setting names them."""
-    own = os.path.join(gettempdir(), "sunder-")
-    files = (name for name in names if os.path.isfile(name) and not name.startswith(own))
-    return {name: _hash_path(Path(name)) for name in files}
+class Identity:
+    """The identity of the build that a command tests. It grows as runs pull images and read further files."""
+
+    def __init__(self, configurations: Sequence[Settings], source: Source | None) -> None:
+        """Reads the parts, and builds the images of compose files. `source` is that of the build command, if any."""
+        self._users = [each for each in configurations if each.system not in OWN_SYSTEMS]
+        nodes = list_node_parts(configurations)
+        builds = [each.build for each in nodes.values() if each.build]
+        if source is None and builds:
+            source = read_source(Path(builds[0]["context"]), Path(configurations[0].runs))
+        self._source = source
+        self._unpulled = {name for name, each in nodes.items() if not each.digest}
+        parts = list_test_parts() | {name: each for name, each in nodes.items() if each.digest}
+        first = replace(self._record(parts), options=_hash_options(configurations))
+        if source:
+            variables = source.list_variables()
+            variables |= {name: value for each in builds for name, value in each.get("args", {}).items()}
+            first = replace(first, sources=source.hash(_select_settings(variables)), commit=source.commit)
+        self.records = [first]
+        """The parts that the settings name, and then the further ones."""
+        self._hashes = dict(first.hashes)
+        self._composed = {name for name, each in nodes.items() if each.build and self._is_built(each)}
+        copied = (file for name in self._composed for file in _list_ignored_inputs(nodes[name]))
+        self.add_inputs(map(os.path.relpath, (*list_other_files(self._users), *copied)))
+
+    def add_inputs(self, names: Iterable[str]) -> Hashes | None:
+        """Adds the files that a run has read, and the images that it has pulled. Returns the new record, if any.
+
+        Lockstep reports these files, even if no setting names them.
+        """
+        own = os.path.join(gettempdir(), "sunder-")
+        files = {self._name(each) for each in names if os.path.isfile(each) and not each.startswith(own)}
+        parts = {name: read_part(Path(name)) for name in sorted(files - self._hashes.keys())}
+        if self._unpulled:
+            nodes = list_node_parts(self._users).items()
+            parts |= {name: each for name, each in nodes if name in self._unpulled and each.digest}
+            self._unpulled -= parts.keys()
+        if not parts:
+            return None
+        self.records.append(record := self._record(parts))
+        self._hashes |= record.hashes
+        return record
+
+    def list_changes_since(self, records: Sequence[Hashes]) -> list[str]:
+        """Returns the names of the parts that have changed since an earlier command. Skips those that are missing now."""
+        self.add_inputs((then := merge(records)).hashes)
+        return [name for name in _list_changes(then, merge(self.records)) if name in self._hashes]
+
+    def continues(self, records: Sequence[Hashes]) -> bool:
+        """Whether attempts that were made on an earlier build count for this one."""
+        self.add_inputs((then := merge(records)).hashes)
+        now = merge(self.records)
+        # If no part shows what the build command makes, equal parts do not prove that the code is the same.
+        is_hidden = bool(now.sources) and not (then.built or now.built or _has_same_source(then, now))
+        return _is_same(then, now, self.records[0].hashes) and not is_hidden
+
+    def list_replaced(self) -> list[str]:
+        """Returns the names of the user's parts that have changed since this command has read them."""
+        now = self._hash_again()
+        changed = [name for name, digest in now.items() if self._hashes.get(name, digest) != digest]
+        # Each job builds these images again, and they may contain the runs so far.
+        if self._source and self._composed.intersection(changed) and self._source.is_unchanged():
+            return [name for name in changed if name not in self._composed]
+        return changed
+
+    def accept_rebuild(self) -> None:
+        """Takes the new bytes after sunder has run the build command again."""
+        self._hashes |= self._hash_again()
+
+    def _hash_again(self) -> dict[str, str]:
+        nodes = {name: each for name, each in list_node_parts(self._users).items() if each.digest}
+        return {name: each.digest for name, each in (list_test_parts() | nodes).items()}
+
+    def _name(self, file: str) -> str:
+        """Returns a name for a file that does not depend on where the checkout is."""
+        return (
+            os.path.relpath(file) if self._source and Path(file).is_relative_to(self._source.root) else file
+        )
+
+    def _record(self, parts: Mapping[str, Part]) -> Hashes:
+        return Hashes(
+            hashes={name: each.digest for name, each in parts.items()},
+            built=tuple(name for name, each in parts.items() if self._is_built(each)),
+            image_ids=tuple(each.image_id for each in parts.values() if each.image_id),
+        )
+
+    def _is_built(self, part: Part) -> bool:
+        if (source := self._source) is None:
+            return False
+        if part.build:
+            context = Path(part.build["context"])
+            return context.is_dir() and context.resolve().is_relative_to(source.root)
+        is_tagged = source.began_ns is not None and part.tagged_ns > source.began_ns
+        return is_tagged or any(map(source.has_made, part.files))
 
 
-def list_changes(then: Mapping[str, str], now: Mapping[str, str]) -> list[str]:
-    """Returns the names of the parts that have changed. `now` comes from `hash_build`, and other files are read again."""
-    now = {**hash_inputs(then.keys() - now.keys()), **now}
-    return [name for name, digest in then.items() if now.get(name, digest) != digest]
+class Builds:
+    """Tells which campaigns of a log have tested the same build."""
+
+    def __init__(self, started: Mapping[int, Started], records: Iterable[Hashes]) -> None:
+        found = defaultdict[int, list[Hashes]](list)
+        for each in records:
+            found[each.campaign].append(each)
+        self._named = {number: each[0].hashes for number, each in found.items()}
+        self._builds = {number: _complete(merge(each), started[number]) for number, each in found.items()}
+
+    def list_same(self, campaign: int) -> set[int]:
+        """Returns this campaign, and the earlier ones with its build."""
+        same, others = [campaign], {each for each in self._builds if each < campaign}
+        for known in same if campaign in self._builds else ():
+            found = {each for each in others if self._is_same(min(each, known), max(each, known))}
+            same += found
+            others -= found
+        return {*same}
+
+    def _is_same(self, earlier: int, later: int) -> bool:
+        return _is_same(self._builds[earlier], self._builds[later], self._named[later])
 
 
-def is_same_build(then: Sequence[Hashes], now: Sequence[Hashes]) -> bool:
-    """Whether two campaigns have tested the same build.
+def merge(records: Sequence[Hashes]) -> Hashes:
+    """Returns one record with all that these say about a build."""
+    return Hashes(
+        hashes={name: digest for each in records for name, digest in each.hashes.items()}
+        | {name: SEVERAL for each in records for name, digest in each.hashes.items() if digest == SEVERAL},
+        built=tuple({name for each in records for name in each.built}),
+        sources=tuple({digest for each in records for digest in each.sources}),
+        commit=next((each.commit for each in records if each.commit), ""),
+        options=tuple({digest for each in records for digest in each.options}),
+        image_ids=tuple({name for each in records for name in each.image_ids}),
+    )
 
-    The first record of each is the result of `hash_build`. The later records add the files that its runs have read.
-    """
-    if not (then and now and then[0].hashes and then[0].hashes == now[0].hashes):
+
+def _is_same(then: Hashes, now: Hashes, named: Iterable[str]) -> bool:
+    """`named` are the parts that the settings of `now` name. Its runs may read files that earlier ones did not need."""
+    if not then.hashes or {*then.options}.isdisjoint(now.options) or any(_list_changes(then, now)):
         return False
-    return SEVERAL not in merge(then).values() and merge(then).items() <= merge(now).items()
+    added = {*named} - then.hashes.keys() - _list_aliases(now)
+    return added <= {*now.built} if _has_same_source(then, now) else not added
 
 
-def merge(records: Iterable[Hashes]) -> dict[str, str]:
-    return {name: digest for each in records for name, digest in each.hashes.items()}
+def _list_changes(then: Hashes, now: Hashes) -> Iterator[str]:
+    """Yields the names of the parts of `then` that differ in `now`, or that it lacks."""
+    built = {*then.built, *now.built} if _has_same_source(then, now) else set[str]()
+    for name, digest in then.hashes.items():
+        is_kept = (
+            digest == now.hashes.get(name)
+            or digest in now.image_ids
+            or name in built
+            # Runners update their libraries and tools. That fixes no database that is built from the source.
+            or (_is_of_runner(name, now) and _has_built_nodes(built))
+            or name in _list_aliases(then)
+        )
+        if not is_kept or SEVERAL in (digest, now.hashes.get(name)):
+            yield name
 
 
-def _hash_nodes(settings: Settings) -> Iterator[tuple[str, str]]:
-    test = make_test(settings)
-    if isinstance(world := test.world, ContainerWorld) and world.uses_images(test.database):
-        yield from _hash_images(world, test.database)
-    if isinstance(world, RealWorld):
-        addresses = dict.fromkeys(test.nodes, "127.0.0.1")
-        program = Programs(RunningCluster(test), world, test.database).build(test.nodes[0], addresses)
-        for path, content in program.files.items():
-            yield f"{path} on the nodes", xxh3_64_hexdigest(content)
-        yield from ((f"{path} on the nodes", _hash_path(tree)) for path, tree in program.trees.items())
+def _is_of_runner(name: str, now: Hashes) -> bool:
+    """Whether a part is a file outside the checkout that belongs to the system, or that this machine lacks."""
+    is_file = os.path.isabs(name) and " " not in name
+    return is_file and (name.startswith(OF_SYSTEM) or name not in now.hashes)
 
 
-def _hash_images(world: ContainerWorld, database: Database) -> Iterator[tuple[str, str]]:
-    from docker.errors import ImageNotFound
-
-    from sunder.harness.worlds.containers import compose
-    from sunder.harness.worlds.containers.engine import open_engine
-
-    services = compose.build_images(world.read_project(database)).services
-    images = {name: each.get("image") for name, each in services.items()} | {database.name: database.image}
-    with open_engine() as client:
-        for name, image in images.items():
-            with suppress(ImageNotFound):  # the first job pulls it
-                yield from [(f"the image of {name}", str(client.images.get(image).id))] if image else ()
-    for name, service in services.items():
-        for volume in service.get("volumes", ()):
-            source = compose.find_source(volume) if volume.get("read_only") else None
-            if source and not compose.is_interface(source):
-                yield f"{volume['target']} of {name}", _hash_path(source)
+def _has_built_nodes(built: Collection[str]) -> bool:
+    return any(name.endswith(ON_NODES) or name.startswith("the image of ") for name in built)
 
 
-def _hash_path(path: Path) -> str:
-    """Hashes a file, or all files in a folder."""
-    digest = xxh3_64()
-    for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
-        if file.is_file() and "__pycache__" not in file.parts:
-            with suppress(OSError), file.open("rb") as content:
-                while chunk := content.read(CHUNK_BYTES):
-                    digest.update(chunk)
-    return digest.hexdigest()
+def _list_aliases(build: Hashes) -> set[str]:
+    """Nodes have each release twice. Returns the names of the copies whose path depends on the machine."""
+    releases = {digest for name, digest in build.hashes.items() if name.startswith(RELEASES)}
+    return {name for name, each in build.hashes.items() if each in releases and not name.startswith(RELEASES)}
+
+
+def _has_same_source(then: Hashes, now: Hashes) -> bool:
+    if then.sources and now.sources:
+        return not {*then.sources}.isdisjoint(now.sources)
+    return bool(then.commit) and now.commit.startswith(then.commit)
+
+
+def _complete(build: Hashes, started: Started) -> Hashes:
+    """Adds what an earlier release has recorded only in `Started`: the options, and a commit without changes."""
+    if build.options:
+        return build
+    is_known = started.builds_commits and DIRTY not in (started.revision or DIRTY)
+    commit = started.revision if is_known else ""
+    return replace(build, options=_hash_options(started.configurations.values()), commit=commit)
+
+
+def _hash_options(configurations: Iterable[Settings]) -> tuple[str, ...]:
+    def describe(settings: Settings) -> str:
+        options = {name: str(value) for name, value in settings.options if not compose.is_secret(name)}
+        # The content of a file is a part, and its folder depends on the machine.
+        named = {name: Path(text).name if os.path.isabs(text) else text for name, text in options.items()}
+        return repr((settings.system, sorted(named.items())))
+
+    return tuple(sorted({sha256(describe(each).encode()).hexdigest()[:16] for each in configurations}))
+
+
+def _select_settings(variables: Mapping[str, str]) -> dict[str, str]:
+    """Returns the variables that choose what is built. A new password or another runner makes no new build."""
+    return {
+        name: v for name, v in variables.items() if not (OF_RUNNER.match(name) or compose.is_secret(name))
+    }
+
+
+def _list_ignored_inputs(image: Part) -> list[Path]:
+    """Returns the files that the Dockerfile of an image copies by name, although they are not in the source."""
+    return list_ignored(Path(image.build["context"]), compose.list_copied(image.build))

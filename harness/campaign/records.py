@@ -85,6 +85,17 @@ class Hashes(Record, frozen=True, kw_only=True):
     """Identifies the build that a campaign tests (hashes.py)."""
 
     hashes: dict[str, str]
+    """The hash of each part, by its name."""
+    built: tuple[str, ...] = ()
+    """The names of the parts that are made from the source."""
+    sources: tuple[str, ...] = ()
+    """The hashes of the source before and after the build."""
+    commit: str = ""
+    """The commit, if the checkout was clean."""
+    options: tuple[str, ...] = ()
+    """A hash for each tested set of options of a database."""
+    image_ids: tuple[str, ...] = ()
+    """Earlier releases have recorded these instead of the hashes of images."""
 
 
 class Outcome(Record, frozen=True, kw_only=True):

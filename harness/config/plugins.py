@@ -642,10 +642,17 @@ def _short(name: str, here: Path) -> str:
     return str(path.relative_to(here)) if path.is_absolute() and path.is_relative_to(here) else name
 
 
+def list_files_by_label() -> dict[str, list[Path]]:
+    """Returns the local files of each plugin, without those that it imports."""
+    return {
+        _label(name): [f for each in _expand([name]) for f in _list_files(each)] for name in list_plugins()
+    }
+
+
 def hash_plugins() -> dict[str, str]:
     """Returns the SHA-256 hash of each plugin's files. For modules and images, the hash is empty text."""
     hashes: dict[str, str] = {}
-    for name in list_plugins():
-        content = b"".join(file.read_bytes() for each in _expand([name]) for file in _list_files(each))
-        hashes[_label(name)] = hashlib.sha256(content).hexdigest() if content else ""
+    for label, found in list_files_by_label().items():
+        content = b"".join(file.read_bytes() for file in found)
+        hashes[label] = hashlib.sha256(content).hexdigest() if content else ""
     return hashes

@@ -8,6 +8,7 @@ import shlex
 from collections import Counter
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from functools import partial
 from itertools import pairwise
 from math import ceil, inf
 from pathlib import Path
@@ -31,6 +32,7 @@ from sunder.harness.campaign.repository import (
     find_own_repository,
     find_repository,
 )
+from sunder.harness.campaign.source import Source, watch_build
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.cli.commands.run import arguments
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
@@ -147,8 +149,9 @@ def campaign(
 
         if known := header.name if header else system:
             prepare(known)
+        source = None
         if repository and not dry_run:
-            build(repository, budget, tries_clone=not (since or resume or no_shrink))
+            source = build(repository, budget, runs, is_night=not (since or resume), traces=not no_shrink)
         # Load plugins only now, because a client may be a program that the build makes.
         for name in (*plugin_names, *([str(project.path)] if project else [])):
             load(name, budget, builds=dry_run or not (project and repository))
@@ -169,7 +172,7 @@ def campaign(
         plan = compare_with(plan.plant(plant) if plant else plan, since)
     for name, reason in {**plan.missing(optional=True), **plan.missing(optional=False)}.items():
         screen.note(f"skipping {name}: {reason}")
-    return list_jobs(plan) if dry_run else run_campaign(plan, budget, cluster, resume=resume)
+    return list_jobs(plan) if dry_run else run_campaign(plan, source, budget, cluster, resume=resume)
 
 
 class Subject(NamedTuple):
@@ -243,26 +246,32 @@ def preparing(folder: Path, *, resume: bool) -> Generator[None]:
             raise
 
 
-def build(repository: Repository, budget: Budget, *, tries_clone: bool) -> None:
-    """Builds the user's checkout within the budget. Raises UsageError if this fails.
+def build(
+    repository: Repository, budget: Budget, runs: Path, *, is_night: bool, traces: bool
+) -> Source | None:
+    """Builds the user's checkout within the budget, and returns its source. Raises UsageError if this fails.
 
-    With `tries_clone`, also builds a clean clone, because the search for commits will need that hours later.
+    A new night also builds a clean clone. The search for commits will need that hours later, and it shows what the
+    command makes if the checkout was up to date.
     """
     screen.note(f"building {repository.revision()}: {repository.build}")
     budget.tell("preparing: building")
-    repository.run_build(is_late=budget.end.has_passed)
+    command = partial(repository.run_build, is_late=budget.end.has_passed)
+    source = watch_build(repository.root, runs, repository.build, command)
     end = budget.take(PREPARE)
     try:
-        if tries_clone:
+        if is_night and (traces or (source and not source.has_written())):
             budget.tell("preparing: building a clean clone")
             with copy_repository(repository) as copy, copy.at("HEAD", (), end.has_passed):
                 screen.note("a clean clone builds too")
+                source = source and source.with_outputs_of(copy.copy)
     except UNUSABLE as problem:
         if not end.has_passed():
             screen.note(f"in a clean clone, {explain(problem)}")
             screen.note(
                 "the campaign goes on, but it can name no guilty commit: commit all files that the build needs"
             )
+    return source
 
 
 def load(name: str, budget: Budget, *, builds: bool) -> None:
@@ -331,7 +340,9 @@ def list_jobs(plan: config.Plan) -> int:
     return exits.VALID
 
 
-def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resume: bool) -> int:
+def run_campaign(
+    plan: config.Plan, source: Source | None, budget: Budget, address: str | None, *, resume: bool
+) -> int:
     """Runs the campaign, prints its summary, and returns the exit code. It is red after a proof, however it has ended."""
     with ExitStack() as stack:
         cluster = stack.enter_context(clusters.connect(address)) if address is not None else None
@@ -339,7 +350,7 @@ def run_campaign(plan: config.Plan, budget: Budget, address: str | None, *, resu
         stack.enter_context(freeze_code(revision()))
         running = Campaign(plan, stack.enter_context(log.open_log(plan.folder)), budget, cluster)
         stack.enter_context(closing(running.executor))
-        if running.begin(resume=resume) and resume:
+        if running.begin(source, resume=resume) and resume:
             screen.note(
                 f"--resume found no earlier campaign in {shorten_path(plan.folder)}, so this command starts a new one"
             )

@@ -194,6 +194,16 @@ def build_images(project: Project) -> Project:
     return msgspec.structs.replace(project, services=built)
 
 
+def list_copied(build: Mapping[str, Any]) -> list[str]:
+    """Returns the paths and patterns that the Dockerfile of a `build` copies from its context, except the whole context."""
+    file = Path(build["context"], build.get("dockerfile", "Dockerfile"))
+    text = build.get("dockerfile_inline") or file.read_text(errors="replace")
+    steps = re.findall(r"(?im)^\s*(?:COPY|ADD)\s(?!.*--from=)(.*)", re.sub(r"\\\s*\n", " ", text))
+    sources = (word for step in steps for word in re.findall(r'[^\s"\[\],]+', step)[:-1])
+    paths = (os.path.normpath(f"/{each}").lstrip("/") for each in sources if not each.startswith("--"))
+    return [each for each in paths if each]
+
+
 def unescape(value: Any) -> Any:
     """Replaces `$$` with `$` in all texts of a service, or of a part of it."""
     match value:
@@ -226,6 +236,11 @@ _LOGIN = re.compile(r"://[^/\s]*@")
 """Finds a user name or password in an address, such as `postgres://me:secret@db`."""
 
 
+def is_secret(name: str) -> bool:
+    """Whether a variable or an option is named like a secret."""
+    return bool(_SECRET.search(name))
+
+
 def chosen_variables(path: Path) -> dict[str, str]:
     """Returns the variables of the user's environment that the file uses, such as the version of an image.
 
@@ -236,5 +251,5 @@ def chosen_variables(path: Path) -> dict[str, str]:
     except (OSError, UnicodeDecodeError):
         return {}
     names = sorted({*found, "COMPOSE_PROFILES"} & os.environ.keys())
-    chosen = {name: os.environ[name] for name in names if not _SECRET.search(name)}
+    chosen = {name: os.environ[name] for name in names if not is_secret(name)}
     return {name: value for name, value in chosen.items() if not _LOGIN.search(value)}

@@ -35,7 +35,7 @@ RECORDER = "history/recorder.py"
 # fmt: off
 ALWAYS = (
     Edit("harness/cli/commands/campaign.py", "    budget = Budget(", "    seconds = '24h'\n"),
-    Edit("harness/campaign/campaign.py", "        self.hashes = hashes.hash_build(",
+    Edit("harness/campaign/campaign.py", "        started = replace(started, self_test=",
          "        import os; started = replace(started, first_seed=int(os.environ['FIRST_SEED']))\n"),
     Edit("harness/campaign/self_test.py", "", "SHARE = 0\n"),
 )

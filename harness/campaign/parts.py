@@ -1,0 +1,136 @@
+"""Lists the parts of a build, each with the hash of its bytes: the test's code, and the files or images of the nodes."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from xxhash import xxh3_64, xxh3_64_hexdigest
+
+from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.config import plugins
+from sunder.harness.config.objects import make_test
+from sunder.harness.config.own_files import watch_opens
+from sunder.harness.config.settings import Settings
+from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.spec.database import Database
+from sunder.harness.results import environment
+from sunder.harness.worlds.containers import compose
+from sunder.harness.worlds.containers.identity import hash_image
+from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.harness.worlds.nodes.programs import Programs
+from sunder.harness.worlds.nodes.world import RealWorld
+from sunder.history.op import OWN_SYSTEMS
+
+CHUNK_BYTES = 1 << 20
+
+ON_NODES = " on the nodes"
+
+
+class Part(msgspec.Struct, frozen=True):
+    """A file, a folder or an image that runs in a test."""
+
+    digest: str
+    """Empty for an image that the first job will pull."""
+    files: tuple[Path, ...] = ()
+    """The files of this machine that it consists of."""
+    image_id: str = ""
+    tagged_ns: int = 0
+    """When an image got its name on this machine."""
+    build: Mapping[str, Any] = {}
+    """How Compose builds an image."""
+
+
+def list_test_parts() -> dict[str, Part]:
+    """Returns the code of the test, by name."""
+    files = plugins.list_files_by_label()
+    found = {name: Part(digest, (*files[name],)) for name, digest in plugins.hash_plugins().items()}
+    return found | {os.path.relpath(each): read_part(each) for each in plugins.list_test_files()}
+
+
+def list_node_parts(configurations: Iterable[Settings]) -> dict[str, Part]:
+    """Returns what the nodes run, by name. Leaves out what cannot be found now: the jobs report that."""
+    found: dict[str, Part] = {}
+    for each in {(s.system, s.world, s.options, s.compose): s for s in configurations}.values():
+        if each.system in OWN_SYSTEMS:
+            found["sunder"] = Part(environment.build().source)
+            continue
+        with suppress(UsageError, MachineProblem, OSError):
+            for name, part in _list_of_nodes(each):
+                found.setdefault(name, part)
+    return found
+
+
+def list_other_files(configurations: Iterable[Settings]) -> set[Path]:
+    """Returns the client programs, the files of the workloads, and those that only some nodes get."""
+    found = {file for files in plugins.list_files_by_label().values() for file in files}
+    for each in {(s.system, s.world, s.options, s.workload): s for s in configurations}.values():
+        with suppress(UsageError, OSError):
+            opened, sent = plugins.watch_nodes(make_test(each))
+            found |= {file for file in opened - found if file.is_file() and file.read_bytes() in sent}
+    return found
+
+
+def read_part(path: Path) -> Part:
+    """Hashes a file, or all files in a folder."""
+    listed = sorted(path.rglob("*")) if path.is_dir() else [path]
+    files = tuple(each for each in listed if each.is_file() and "__pycache__" not in each.parts)
+    digest = xxh3_64()
+    for file in files:
+        with suppress(OSError), file.open("rb") as content:
+            while chunk := content.read(CHUNK_BYTES):
+                digest.update(chunk)
+    return Part(digest.hexdigest(), files)
+
+
+def _list_of_nodes(settings: Settings) -> Iterator[tuple[str, Part]]:
+    test = make_test(settings)
+    if isinstance(world := test.world, ContainerWorld) and world.uses_images(test.database):
+        yield from _list_images(world, test.database)
+    if isinstance(world, RealWorld):
+        addresses, opened = dict.fromkeys(test.nodes, "127.0.0.1"), set[Path]()
+        with watch_opens(opened):
+            program = Programs(RunningCluster(test), world, test.database).build(test.nodes[0], addresses)
+        # A database may give the content of a file, and not its path.
+        copied = {part.digest: part for part in map(read_part, filter(Path.is_file, opened))}
+        for path, content in program.files.items():
+            digest = xxh3_64_hexdigest(content)
+            yield path + ON_NODES, copied.get(digest, Part(digest))
+        yield from ((path + ON_NODES, read_part(tree)) for path, tree in program.trees.items())
+
+
+def _list_images(world: ContainerWorld, database: Database) -> Iterator[tuple[str, Part]]:
+    from docker.errors import ImageNotFound
+
+    from sunder.harness.worlds.containers.engine import open_engine
+
+    project = world.read_project(database)
+    services = compose.build_images(project).services
+    builds = {
+        services[name]["image"]: each["build"] for name, each in project.services.items() if "build" in each
+    }
+    images = {name: each.get("image") for name, each in services.items()} | {database.name: database.image}
+    with open_engine() as client:
+        for name, image in images.items():
+            try:
+                if image:
+                    found = client.api.inspect_image(image)
+                    yield f"the image of {name}", _describe_image(found, builds.get(image, {}))
+            except ImageNotFound:
+                yield f"the image of {name}", Part("")
+    for name, service in services.items():
+        for volume in service.get("volumes", ()):
+            source = compose.find_source(volume) if volume.get("read_only") else None
+            if source and not compose.is_interface(source):
+                yield f"{volume['target']} of {name}", read_part(source)
+
+
+def _describe_image(image: Mapping[str, Any], build: Mapping[str, Any]) -> Part:
+    tagged = image.get("Metadata", {}).get("LastTagTime")
+    tagged_ns = int(datetime.fromisoformat(tagged).timestamp() * 1e9) if tagged else 0
+    return Part(hash_image(image), image_id=image["Id"], tagged_ns=tagged_ns, build=compose.unescape(build))
