@@ -19,7 +19,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import budget as shares
 from sunder.harness.campaign import commits, hashes, render, self_test, small_runs
 from sunder.harness.campaign.budget import Budget, Deadline, Turn
-from sunder.harness.campaign.cluster import Cluster
+from sunder.harness.campaign.cluster.workers import Cluster
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.entries import Entry, Run, list_entries, list_reports, select
 from sunder.harness.campaign.job import Job, copy_sighting, name_run

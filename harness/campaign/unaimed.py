@@ -125,7 +125,7 @@ def _simulate_time(
     try:
         if not (reason := world.why_unavailable()):
             found = _list_configurations(usual.system, world.name, own)
-            if not (smoke_test_seconds > 0 and (reason := _try(found[0], smoke_test_seconds))):
+            if not (smoke_test_seconds > 0 and (reason := try_short_run(found[0], smoke_test_seconds))):
                 return found
     except (UsageError, MachineProblem) as problem:
         reason = str(problem)
@@ -136,15 +136,16 @@ def _simulate_time(
     return []
 
 
-def _try(settings: Settings, seconds_max: float) -> str:
+def try_short_run(settings: Settings, seconds_max: float | None) -> str:
     """Makes a short run without faults.
 
     Returns its message if it ends in a harness error or no operation is answered, or else "". A run that only takes too
     long counts as fine.
     """
+    calm = replace(settings, nemesis=(), faults=None, rounds=0, preload_mb=0)
     try:
         with at_most(seconds_max):
-            result = run_settings(replace(settings, nemesis=(), time_seconds=1, rate=30, seed=1), lean=True)
+            result = run_settings(replace(calm, time_seconds=1, rate=30, seed=1), lean=True)
     except TimeIsUp:
         return ""
     return "" if result.verdict != "harness-error" and result.history.answered else result.message

@@ -1,7 +1,17 @@
-"""Writes paths for readers."""
+"""Writes paths for readers, and finds the user's files on a worker of a cluster."""
 
+import os
 from contextlib import suppress
 from pathlib import Path
+
+ROOT = "SUNDER_ROOT"
+"""On a worker of a cluster, this variable names the folder that has copies of the user's files under their full paths."""
+
+
+def find_copy(path: Path) -> Path:
+    """Returns the copy of a file that the user has named by its absolute path, if there is one, or else the path."""
+    root = os.environ.get(ROOT)
+    return copy if root and path.is_absolute() and (copy := Path(f"{root}{path}")).exists() else path
 
 
 def shorten_path(path: Path | str) -> str:

@@ -29,6 +29,7 @@ from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import options_of
+from sunder.harness.common.paths import find_copy
 from sunder.harness.config import modelled, own_files, program_plugins
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.fault_text import SERIES
@@ -304,7 +305,7 @@ def _make_absolute(name: str, folder: Path) -> str:
     """Returns a name that loads the same plugin in every directory."""
     if program_plugins.is_program(name) and not (name.endswith(".py") and (folder / name).is_file()):
         return program_plugins.make_absolute(name, folder)
-    return str((folder / name).resolve()) if name.endswith(".py") or is_project_file(name) else name
+    return str(find_copy(folder / name).resolve()) if name.endswith(".py") or is_project_file(name) else name
 
 
 def _import(name: str, *, replaces: bool, folder: Path | None = None) -> ModuleType:
@@ -390,9 +391,7 @@ def _from_file(path: Path, *, replaces: bool) -> ModuleType:
 
 def _list_own_modules(plugin: Path) -> set[str]:
     """Returns the names of the modules in a plugin's folder that it needs, including its own."""
-    return {
-        file.relative_to(plugin.parent).parts[0].removesuffix(".py") for file in _follow_imports([plugin])
-    }
+    return {file.relative_to(plugin.parent).parts[0].removesuffix(".py") for file in follow_imports([plugin])}
 
 
 def _claim_module(name: str, plugin: Path, *, replaces: bool) -> None:
@@ -527,7 +526,7 @@ def files() -> dict[Path, set[str]]:
 
     Maps each file to the names of the modules that it imports.
     """
-    return _follow_imports([Path(name) for name in _expand(list_plugins()) if _is_python_file(name)])
+    return follow_imports([Path(name) for name in _expand(list_plugins()) if _is_python_file(name)])
 
 
 def list_test_files() -> list[Path]:
@@ -538,7 +537,13 @@ def list_test_files() -> list[Path]:
     return [*files(), *(folder / name for folder, name in named if name)]
 
 
-def _follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:
+def list_opened() -> set[Path]:
+    """Returns the files that the plugins have opened while they were loaded."""
+    return {file for plugin in files() for file in _READ.get(plugin, ())}
+
+
+def follow_imports(waiting: list[Path]) -> dict[Path, set[str]]:
+    """Like `files`, for these Python files."""
     found: dict[Path, set[str]] = {}
     while waiting:
         file = waiting.pop()
@@ -567,7 +572,7 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
     found = {name: path.read_bytes() for path, name in own_files.name_files(list_test_files(), own).items()}
     if settings.compose and Path(settings.compose).is_file():
         found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
-    opened, sent = {file for plugin in files() for file in _READ.get(plugin, ())}, set[bytes]()
+    opened, sent = list_opened(), set[bytes]()
     if own:
         with suppress(UsageError):  # the run itself reports this problem
             read, sent = watch_nodes(make_test(settings))

@@ -21,6 +21,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
+from enum import Enum, auto
 from threading import Event
 from typing import Any, ClassVar, Literal, Protocol, TypeVar
 
@@ -47,6 +48,9 @@ STOP_SECONDS, STOP_ATTEMPTS = 10.0, 3
 
 THREADS_MAX = 4_096
 
+LOSSES_MAX = 3
+"""A task that has lost this many machines does not run again, because it may be what kills them."""
+
 
 class Build(msgspec.Struct, frozen=True, kw_only=True):
     """Makes a worker process test one build of a database. All of it comes from the user, and none from a saved run."""
@@ -59,11 +63,6 @@ class Build(msgspec.Struct, frozen=True, kw_only=True):
     """The working directory."""
     stamp: str = ""
     """Tells builds apart whose files have the same paths."""
-
-    @property
-    def is_portable(self) -> bool:
-        """Whether another machine has this build too."""
-        return self == Build(planted_bug=self.planted_bug)
 
 
 class Task(msgspec.Struct, frozen=True, kw_only=True):
@@ -106,6 +105,17 @@ class NoAnswer(msgspec.Struct, frozen=True):
 
 
 STOPPED = NoAnswer("stopped", "it was stopped before its end")
+
+LOST = NoAnswer(
+    "lost", f"it has lost {LOSSES_MAX} workers of the cluster: check whether they have enough memory"
+)
+
+
+class NotRun(Enum):
+    """Why another machine gives a task back. The executor then gives it to the next free worker."""
+
+    REFUSED = auto()
+    LOST = auto()
 
 
 class AnyWorker(Protocol):
@@ -199,10 +209,10 @@ class Executor:
     def __init__(
         self,
         workers: int | None = None,
-        cluster: Callable[[], Sequence[AnyWorker]] | None = None,
+        cluster: Callable[[Build], Sequence[AnyWorker] | None] | None = None,
         watch: Callable[[], None] = lambda: None,
     ) -> None:
-        """`cluster` lists the workers of other machines, which then get all portable builds. `watch` is called often."""
+        """`cluster` lists the workers of other machines for a build, or None for this machine. `watch` is called often."""
         self._here = [Worker() for _ in range(workers or processes.count_cores())]
         self._cluster, self._watch = cluster, watch
         self._threads = ThreadPoolExecutor(THREADS_MAX)
@@ -210,11 +220,13 @@ class Executor:
         self._runs_max = {name: WORLDS[name].runs_max() for name in WORLDS}
         self._worlds = set[str]()
         self._running: dict[Future[Any], tuple[AnyWorker, Any]] = {}
+        self._returned: list[Any] = []
+        """The tasks that other machines have given back."""
 
     @property
     def running(self) -> list[Task]:
         """The tasks that have not ended, the oldest first."""
-        return [task for _, task in [*self._running.values()]]
+        return [*self._returned, *(task for _, task in [*self._running.values()])]
 
     def list_rows(self) -> list[Row]:
         """Says what each running task is doing, the oldest first. Any thread may call this."""
@@ -234,29 +246,47 @@ class Executor:
         `choose` gets the worlds in which no further task may start now. When it `is_late`, and when the caller closes the
         generator, the running tasks are stopped.
         """
-        is_closed = Event()
+        is_closed, losses = Event(), list[T]()
 
         def must_stop() -> bool:
             return is_closed.is_set() or is_late()
 
+        def take(full: Collection[str]) -> T | None:
+            for index, task in enumerate(self._returned):
+                if task.settings.world not in full:
+                    return self._returned.pop(index)
+            return choose(full)
+
         try:
             while True:
-                workers = self._cluster() if self._cluster and build.is_portable else self._here
+                remote = self._cluster(build) if self._cluster else None
+                workers = self._here if remote is None else remote
                 busy = {worker for worker, _ in self._running.values()}
                 for worker in (each for each in workers if each not in busy):
-                    if not must_stop() and (task := choose(self._list_full_worlds(worker.machine))):
+                    if not must_stop() and (task := take(self._list_full_worlds(worker.machine))):
                         self._worlds.add(task.settings.world)
                         future = self._threads.submit(worker.run, task, task.choose_build(build), must_stop)
                         self._running[future] = worker, task
-                if not self._running and (workers or must_stop()):
+                while self._returned and must_stop():
+                    yield self._returned.pop(), STOPPED
+                if not (self._running or self._returned) and (workers or must_stop()):
                     return
                 self._watch()
                 for future in wait(self._running, POLL_SECONDS, FIRST_COMPLETED).done:
-                    yield self._running.pop(future)[1], future.result()
+                    task, answer = self._running.pop(future)[1], future.result()
+                    if answer is NotRun.LOST:
+                        losses.append(task)
+                    if not isinstance(answer, NotRun):
+                        yield task, answer
+                    elif losses.count(task) < LOSSES_MAX:
+                        self._returned.append(task)
+                    else:
+                        yield task, LOST
         finally:
             is_closed.set()
             wait(self._running)
             self._running.clear()
+            self._returned.clear()
 
     def run_all(
         self, tasks: Iterable[T], build: Build, is_late: Callable[[], bool] = lambda: False

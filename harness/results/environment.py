@@ -29,6 +29,8 @@ PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "n
 
 DIRTY = "-dirty"
 
+PROJECT_REVISION = "SUNDER_PROJECT_REVISION"
+
 NO_CODE = ("*.md", "*.bugs.json")
 """An uncommitted change of these files makes no new revision."""
 
@@ -124,7 +126,16 @@ def describe_code(system: str) -> dict[str, Any]:
 def _describe_project(system: str) -> dict[str, Any]:
     """Returns the commit of the user's database, if a project describes it."""
     files = [Path(each) for each in plugins.list_plugins() if is_project_file(each) and system in DEFAULTS]
-    return {"project": {"file": files[-1].name, "commit": find_revision(files[-1].parent)}} if files else {}
+    if not files:
+        return {}
+    commit = os.environ.get(PROJECT_REVISION) or find_revision(files[-1].parent)
+    return {"project": {"file": files[-1].name, "commit": commit}}
+
+
+def export_revisions(system: str) -> dict[str, str]:
+    """Returns the variables with which a machine that lacks the user's checkout describes the same code."""
+    commit = _describe_project(system).get("project", {}).get("commit")
+    return {PROJECT_REVISION: commit} if commit else {}
 
 
 def versions() -> dict[str, str]:

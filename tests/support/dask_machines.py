@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import json
 import os
+import shlex
 import subprocess
 import sys
 import time
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -25,7 +26,7 @@ def dask_setup(worker):
 class Machines:
     def __init__(self, folder: Path, environment: dict[str, str]) -> None:
         """The processes write their files to `folder`."""
-        self.folder, self.environment = folder, os.environ | environment
+        self.folder, self.environment = folder, os.environ | {"TMPDIR": str(folder)} | environment
         self.processes: list[subprocess.Popen[bytes]] = []
         told = folder / "scheduler.json"
         self.scheduler = self._start(
@@ -37,12 +38,17 @@ class Machines:
             time.sleep(0.05)
         self.address: str = json.loads(told.read_text())["address"]
 
-    def worker(self, threads: int = 1, *words: str) -> subprocess.Popen[bytes]:
+    def worker(self, threads: int = 1, *words: str, hides: Sequence[Path] = ()) -> subprocess.Popen[bytes]:
+        """Starts a worker, for which the folders in `hides` are empty."""
         options = "--no-nanny", f"--nthreads={threads}", f"--local-directory={self.folder}"
-        return self._start("distributed.cli.dask_worker", self.address, *options, *words)
+        return self._start("distributed.cli.dask_worker", self.address, *options, *words, hides=hides)
 
-    def _start(self, module: str, *words: str) -> subprocess.Popen[bytes]:
+    def _start(self, module: str, *words: str, hides: Sequence[Path] = ()) -> subprocess.Popen[bytes]:
         command = sys.executable, "-m", module, *COMMON, *words
+        if hides:
+            mounts = "".join(f"mount -t tmpfs none {shlex.quote(str(each))}; " for each in hides)
+            user = ["--map-root-user"] if os.getuid() else []
+            command = "unshare", "--mount", *user, "sh", "-ec", f'{mounts}exec "$@"', "sh", *command
         with (self.folder / "dask.log").open("ab") as log:
             process = subprocess.Popen(command, env=self.environment, cwd=self.folder, stdout=log, stderr=log)
         self.processes.append(process)

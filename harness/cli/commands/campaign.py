@@ -18,10 +18,10 @@ import click
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import cluster as clusters
 from sunder.harness.campaign import config, log, notes, projects, render, unaimed
 from sunder.harness.campaign.budget import PREPARE, Budget
 from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.cluster.workers import connect
 from sunder.harness.campaign.records import State
 from sunder.harness.campaign.render import page, text, webhook
 from sunder.harness.campaign.repository import (
@@ -136,10 +136,6 @@ def campaign(
     budget = Budget(context.meta["began"], inf if seconds is None else config.budget_of(seconds))
     context.with_resource(progress.heartbeat(budget.make_board))
     repository = subject.find_repository(plugin_names)
-    if repository and cluster and not dry_run:
-        raise UsageError(
-            f"{project or file} has a build command, so it tests the commits of this checkout on this machine: leave out --cluster"
-        )
     runs = Path(own.get("runs") or Settings().runs)
     with ExitStack() as stack:
 
@@ -165,7 +161,7 @@ def campaign(
             plan,
             workers=workers or plan.workers,
             webhook=address,
-            repository=choose_repository(plan, repository, builds_here=not cluster),
+            repository=choose_repository(plan, repository),
             fails_on_unknown=fail_on_unknown,
             file=replace(plan.file, shrink=False) if no_shrink else plan.file,
         )
@@ -300,9 +296,9 @@ def check_worlds(plan: config.Plan) -> None:
             )
 
 
-def choose_repository(plan: config.Plan, named: Repository | None, *, builds_here: bool) -> Repository | None:
+def choose_repository(plan: config.Plan, named: Repository | None) -> Repository | None:
     """Returns the repository with the code of the tested database: the `named` one, that of a plugin, or sunder's own."""
-    of_plugins = map(projects.find_repository, plugins.list_projects() if builds_here else ())
+    of_plugins = map(projects.find_repository, plugins.list_projects())
     paths = [Path(path) for each in plan.configurations for path in own_settings(each).values()]
     for repository in filter(None, (named, *of_plugins, find_own_repository())):
         if any(repository.covers(each.system) for each in plan.configurations):
@@ -345,7 +341,7 @@ def run_campaign(
 ) -> int:
     """Runs the campaign, prints its summary, and returns the exit code. It is red after a proof, however it has ended."""
     with ExitStack() as stack:
-        cluster = stack.enter_context(clusters.connect(address)) if address is not None else None
+        cluster = stack.enter_context(connect(address)) if address is not None else None
         stack.enter_context(log.lock(plan.folder))
         stack.enter_context(freeze_code(revision()))
         running = Campaign(plan, stack.enter_context(log.open_log(plan.folder)), budget, cluster)

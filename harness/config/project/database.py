@@ -13,6 +13,7 @@ import msgspec
 from sunder.harness.common.decoding import convert, decode
 from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
 from sunder.harness.common.options import option
+from sunder.harness.common.paths import find_copy
 from sunder.harness.common.yaml_text import read_text
 from sunder.harness.config import configuration
 from sunder.harness.config.project import variables
@@ -134,7 +135,7 @@ def _join_once(arguments: str, database: Database) -> str:
 def _place_files(project: ProjectFile, entries: Sequence[str]) -> dict[str, Path]:
     """Maps the path on a node to the local path. An entry is a path for both, or SOURCE:TARGET."""
     pairs = (each.partition(":") for each in entries)
-    return {target or source: project.folder / source for source, _, target in pairs}
+    return {target or source: find_copy(project.folder / source) for source, _, target in pairs}
 
 
 def _make_options(project: ProjectFile, base: type[Database]) -> Iterator[tuple[str, Any]]:
@@ -227,7 +228,7 @@ def _check_nodes(project: ProjectFile, base: type[Database]) -> None:
             f"{content.compose} describes the nodes, so `{key}` has no effect: remove one of them", key
         )
     for name, key in project.list_sources().items():
-        if not (project.folder / name).exists():
+        if not find_copy(project.folder / name).exists():
             raise project.refuse(f"there is no file {name!r}: correct its path, or let `build` make it", key)
     for key in ("command", "environment", "files", "templates", "set_up"):
         if getattr(content, key) and defines(base, method := key.replace("templates", "files")):

@@ -15,6 +15,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.paths import find_copy
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.maintenance import maintenance
 from sunder.harness.core.spec.properties import always, sometimes
@@ -70,6 +71,11 @@ class ClientProgram(ProcessClient):
         super().__init_subclass__()
 
     @classmethod
+    def list_words(cls) -> Sequence[str]:
+        """Returns the words of the command, with absolute paths."""
+        return cls._words
+
+    @classmethod
     def _read_hello(cls) -> Hello:
         if printed := HELLOS.get(name := shlex.join([cls.image, *cls._words]), ""):
             errors = ""
@@ -121,9 +127,9 @@ def resolve_paths(words: Sequence[str], folder: Path) -> list[str]:
     """Makes those words of a command absolute that name a file in the folder, or begin with a dot and a slash."""
 
     def is_path(word: str) -> bool:
-        return word.startswith(("./", "../")) or word == "." or os.path.isfile(folder / word)
+        return word.startswith(("./", "../")) or word == "." or os.path.isfile(find_copy(folder / word))
 
-    return [os.path.normpath(folder / word) if is_path(word) else word for word in words]
+    return [os.path.normpath(find_copy(folder / word)) if is_path(word) else word for word in words]
 
 
 def _list_members(hello: Hello) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, TypeVar
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.paths import find_copy
 from sunder.harness.core.spec.client import Node, describe
 from sunder.harness.core.spec.database import DIRECTORY, Database, list_options
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Membership, Releases, Timing
@@ -160,7 +161,8 @@ class Programs:
     def _files(self, own: Node, nodes: Sequence[Node]) -> tuple[dict[str, bytes], dict[str, Path]]:
         """Returns the content of each file, and each local folder, by their full paths on the node."""
         files, trees = dict[str, bytes](), dict[str, Path]()
-        for name, file in self.database.files(own, nodes).items():
+        for name, named in self.database.files(own, nodes).items():
+            file = find_copy(named) if isinstance(named, Path) else named
             path = str(PurePosixPath(FOLDER, name))
             if isinstance(file, Path) and file.is_dir():
                 trees[path] = file
