@@ -48,15 +48,15 @@ def copy_sunder(folder: Path) -> Path:
 
 
 class Project:
-    def __init__(self, folder: Path, store: str, defects: str, campaign: dict[str, Any]) -> None:
-        """`store` is `tiny` for the simulator, or `tiny_c` for real processes."""
+    def __init__(self, folder: Path, store: str | Path, defects: str, campaign: dict[str, Any]) -> None:
+        """`store` is `tiny` for the simulator, `tiny_c` for real processes, or the folder of another project."""
         self.folder = Path(shutil.copytree(HERE / store, folder / "project"))
         self.variables = {"XDG_STATE_HOME": str(folder / "state"), "TINY_SEEDS": str(folder / "seeds")}
         self.variables["PYTHONPATH"] = str(copy_sunder(folder.parent / "installed"))
         (folder / "seeds").touch()
         self.name = "tiny"
         """The folder of the last campaign."""
-        (self.folder / ".gitignore").write_text("runs\nbuilt.py\nserver\n__pycache__\n")
+        (self.folder / ".gitignore").write_text("runs\nbin\nbuilt.py\nserver\n__pycache__\n")
         self.git("init", "--quiet", "--initial-branch", "main")
         self.configure(nightly=campaign, pull_request=campaign)
         self.commit("Begin", defects)
