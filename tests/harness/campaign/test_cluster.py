@@ -92,7 +92,7 @@ def test_a_worker_that_lacks_a_library_is_refused_and_blames_no_build(tmp_path: 
     (libraries := project.folder / "libraries").mkdir()
     subprocess.run(["cc", "-shared", "-o", libraries / "librare.so", "-x", "c", os.devnull], check=True)
     project.configure(
-        build=f"cc -o server server.c -Wl,--no-as-needed,-rpath,{libraries} -L{libraries} -lrare"
+        build="cc -o server server.c -Wl,--no-as-needed,-rpath,$PWD/libraries -Llibraries -lrare"
     )
     with machines(tmp_path / "dask", PYTHONPATH=project.variables["PYTHONPATH"]) as cluster:
         cluster.worker(hides=[project.folder])
