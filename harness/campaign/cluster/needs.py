@@ -30,6 +30,7 @@ from sunder.harness.reproduce.executor import Task
 from sunder.harness.results import environment
 from sunder.harness.worlds.client_programs.client import ClientProgram
 from sunder.harness.worlds.containers import compose
+from sunder.harness.worlds.containers.identity import hash_image
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep.inputs import OF_SESSION, OF_START
 from sunder.harness.worlds.nodes.program import Program
@@ -345,20 +346,24 @@ def _hash_installed(test: Test) -> dict[str, str]:
     found = {
         f"the image {name}": digest for name in filter(None, images) if (digest := _identify_image(name))
     }
+    # Nodes in lockstep see the files of their machine.
     if world.deterministic and not world.uses_images(test.database) and (program := _build_program(test)):
-        # Nodes in lockstep see the files of their machine.
-        words = re.findall(
-            r"[\w./+-]+", program.command if isinstance(program.command, str) else " ".join(program.command)
-        )
-        for word in {*words[:1], *filter(os.path.isabs, words)} - OF_SUNDER - {*program.files}:
-            file = word if os.path.isabs(word) else "/" not in word and shutil.which(word)
-            if (
-                file
-                and os.path.isfile(file)
-                and not (_is_installed(Path(file)) or compose.is_interface(Path(file)))
-            ):
-                found[f"the file {word}"] = xxh3_64_hexdigest(Path(file).read_bytes())
+        found |= dict(_hash_programs(program))
     return found
+
+
+def _hash_programs(program: Program) -> Iterator[tuple[str, str]]:
+    """Yields the user's files that a node's command finds in PATH, or by an absolute path."""
+    command = program.command if isinstance(program.command, str) else " ".join(program.command)
+    words: list[str] = re.findall(r"[\w./+-]+", command)
+    for word in {*words[:1], *filter(os.path.isabs, words)} - OF_SUNDER - {*program.files}:
+        file = Path(word if "/" in word else shutil.which(word) or word)
+        if (
+            file.is_absolute()
+            and os.path.isfile(file)
+            and not (_is_installed(file) or compose.is_interface(file))
+        ):
+            yield f"the file {word}", xxh3_64_hexdigest(file.read_bytes())
 
 
 def _identify_image(name: str) -> str:
@@ -367,5 +372,5 @@ def _identify_image(name: str) -> str:
     from sunder.harness.worlds.containers.engine import open_engine
 
     with open_engine() as client, suppress(ImageNotFound):
-        return str(client.images.get(name).id)
+        return hash_image(client.images.get(name).attrs)
     return ""

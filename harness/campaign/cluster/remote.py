@@ -25,7 +25,7 @@ from sunder.harness.common import scratch
 from sunder.harness.common.paths import ROOT
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging import run_files
-from sunder.harness.reproduce.executor import POLL_SECONDS, Build, Task, Worker
+from sunder.harness.reproduce.executor import POLL_SECONDS, Build, NoAnswer, Task, Worker
 from sunder.harness.results import environment
 
 TEXTS = (".html", ".json", ".jsonl", ".log", ".py", ".txt")
@@ -174,7 +174,8 @@ def _run_in(copy: _Copy, worker: Worker, order: Order, folder: Path) -> Reply:
     written = [name for name, _ in after.items() - before.items()]
     for file in (folder / name for name in written if name.endswith(TEXTS)):
         file.write_bytes(restore_paths(file.read_bytes(), with_folder=file.name != run_files.REPORT))
-    answer = msgspec.json.decode(restore_paths(msgspec.json.encode(answer)), type=type(answer))
+    kind = NoAnswer if isinstance(answer, NoAnswer) else task.answer
+    answer = msgspec.json.decode(restore_paths(msgspec.json.encode(answer)), type=kind)
     return Reply(answer, str(folder), pack(folder, written), [*before.keys() - after.keys()])
 
 
