@@ -19,9 +19,11 @@ from hashlib import sha256
 from pathlib import Path
 from tempfile import gettempdir
 
+import msgspec
 from msgspec.structs import replace
 
 from sunder.harness.campaign.parts import (
+    IMAGE_OF,
     ON_NODES,
     Part,
     list_node_parts,
@@ -61,7 +63,7 @@ class Identity:
         self._source = source
         self._unpulled = {name for name, each in nodes.items() if not each.digest}
         parts = list_test_parts() | {name: each for name, each in nodes.items() if each.digest}
-        first = replace(self._record(parts), options=_hash_options(configurations))
+        first = replace(self._record(parts), options=hash_options(configurations))
         if source:
             variables = source.list_variables()
             variables |= {name: value for each in builds for name, value in each.get("args", {}).items()}
@@ -96,9 +98,13 @@ class Identity:
         self.add_inputs((then := merge(records)).hashes)
         return [name for name in _list_changes(then, merge(self.records)) if name in self._hashes]
 
-    def continues(self, records: Sequence[Hashes]) -> bool:
-        """Whether attempts that were made on an earlier build count for this one."""
-        self.add_inputs((then := merge(records)).hashes)
+    def continues(self, saved: object) -> bool:
+        """Whether attempts on an earlier build count for this one. `saved` are its `records`, as plain values."""
+        try:
+            then = merge(msgspec.convert(saved, list[Hashes]))
+        except msgspec.ValidationError:
+            return False
+        self.add_inputs(then.hashes)
         now = merge(self.records)
         # If no part shows what the build command makes, equal parts do not prove that the code is the same.
         is_hidden = bool(now.sources) and not (then.built or now.built or _has_same_source(then, now))
@@ -196,8 +202,8 @@ def _list_changes(then: Hashes, now: Hashes) -> Iterator[str]:
             digest == now.hashes.get(name)
             or digest in now.image_ids
             or name in built
-            # Runners update their libraries and tools. That fixes no database that is built from the source.
-            or (_is_of_runner(name, now) and _has_built_nodes(built))
+            # Runners update their libraries and tools. That fixes no database that they have not installed.
+            or (_is_of_runner(name, now) and _brings_database(then, built))
             or name in _list_aliases(then)
         )
         if not is_kept or SEVERAL in (digest, now.hashes.get(name)):
@@ -210,8 +216,11 @@ def _is_of_runner(name: str, now: Hashes) -> bool:
     return is_file and (name.startswith(OF_SYSTEM) or name not in now.hashes)
 
 
-def _has_built_nodes(built: Collection[str]) -> bool:
-    return any(name.endswith(ON_NODES) or name.startswith("the image of ") for name in built)
+def _brings_database(build: Hashes, built: Collection[str]) -> bool:
+    """Whether the nodes run an image or a built file."""
+    return any(name.endswith(ON_NODES) for name in built) or any(
+        name.startswith(IMAGE_OF) for name in build.hashes
+    )
 
 
 def _list_aliases(build: Hashes) -> set[str]:
@@ -232,10 +241,10 @@ def _complete(build: Hashes, started: Started) -> Hashes:
         return build
     is_known = started.builds_commits and DIRTY not in (started.revision or DIRTY)
     commit = started.revision if is_known else ""
-    return replace(build, options=_hash_options(started.configurations.values()), commit=commit)
+    return replace(build, options=hash_options(started.configurations.values()), commit=commit)
 
 
-def _hash_options(configurations: Iterable[Settings]) -> tuple[str, ...]:
+def hash_options(configurations: Iterable[Settings]) -> tuple[str, ...]:
     def describe(settings: Settings) -> str:
         options = {name: str(value) for name, value in settings.options if not compose.is_secret(name)}
         # The content of a file is a part, and its folder depends on the machine.

@@ -29,7 +29,8 @@ from sunder.history.op import OWN_SYSTEMS
 
 CHUNK_BYTES = 1 << 20
 
-ON_NODES = " on the nodes"
+ON_NODES, IMAGE_OF = " on the nodes", "the image of "
+"""The end of the name of a file or folder, and the beginning of the name of an image."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -120,9 +121,9 @@ def _list_images(world: ContainerWorld, database: Database) -> Iterator[tuple[st
             try:
                 if image:
                     found = client.api.inspect_image(image)
-                    yield f"the image of {name}", _describe_image(found, builds.get(image, {}))
+                    yield IMAGE_OF + name, _describe_image(found, builds.get(image, {}))
             except ImageNotFound:
-                yield f"the image of {name}", Part("")
+                yield IMAGE_OF + name, Part("")
     for name, service in services.items():
         for volume in service.get("volumes", ()):
             source = compose.find_source(volume) if volume.get("read_only") else None

@@ -64,6 +64,7 @@ class _Line(msgspec.Struct):
     key: str
     attempt: dict[str, Any]
     stamp: str = "--"
+    identity: object = None
 
 
 @dataclass
@@ -89,6 +90,8 @@ class Series:
     """The fingerprints or symptoms of other bugs. An attempt that shows only these has no verdict."""
     passes_despite: Callable[[Attempt], bool] = lambda attempt: False
     """Whether such an attempt has passed after all, because the other bugs cannot have hidden the failure."""
+    identity: object = None
+    """Is saved with the attempts, so that a later command can compare its build with this one (campaign/hashes.py)."""
 
     def find(self, *outcomes: Outcome) -> Attempt | None:
         """Returns the first attempt with one of these outcomes."""
@@ -269,7 +272,8 @@ class Series:
     def _save(self, attempt: Attempt) -> None:
         if self.run is None:
             return
-        line = _Line(self.name, self.key, msgspec.to_builtins(attempt), _make_stamp(self.run, self.world))
+        stamp = _make_stamp(self.run, self.world)
+        line = _Line(self.name, self.key, msgspec.to_builtins(attempt), stamp, self.identity)
         # In a folder from a stranger, the file may be a link or a pipe.
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
@@ -361,7 +365,9 @@ def read_series(run: Path, world: str) -> dict[str, Series]:
                 versions.ATTEMPTS.check(version, UsageError, run / FILE)
                 if (line := msgspec.json.decode(text, type=_Line)).stamp == stamp:
                     attempt = decode_attempt(line.attempt)
-                    found.setdefault(line.key, Series(line.build)).attempts[attempt.id] = attempt
+                    found.setdefault(line.key, Series(line.build, identity=line.identity)).attempts[
+                        attempt.id
+                    ] = attempt
     return found
 
 

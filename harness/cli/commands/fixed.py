@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
-from collections.abc import Generator, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
-from hashlib import sha256
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,15 +19,16 @@ from sunder.harness.campaign import old_runs, projects
 from sunder.harness.campaign.budget import Budget, Deadline
 from sunder.harness.campaign.commits import on_commit
 from sunder.harness.campaign.config import budget_of
+from sunder.harness.campaign.hashes import Identity
 from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository
 from sunder.harness.campaign.small_runs import repeat_whole_run
+from sunder.harness.campaign.source import Source, watch_build
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.building import BuildFailed, git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
-from sunder.harness.config.objects import make_test
 from sunder.harness.judging import sources
 from sunder.harness.judging.failure import Failure, Same
 from sunder.harness.reproduce import inputs, series, variations
@@ -121,11 +123,8 @@ def fixed(
     own = {key: value for key, value in own.items() if value is not None}
     system = run_folder.read_run(path := sources.open_source(path)).settings.system
     project = loading.find_project(system, has_input=True, named=plugin_names)
-    if building := command or (project and project.content.build):
-        screen.note(f"building: {building}")
-        run_build(
-            building, project.folder if project and not command else Path.cwd(), lambda: not end.has_passed()
-        )
+    folder = project.folder if project and not command else Path.cwd()
+    code = _build(command or (project.content.build if project else ""), folder, path, end)
     for name in (*plugin_names, *([str(project.path)] if project else [])):
         loading.load(name, builds=False)  # only now, because a client may be a program that the build makes
     source = inputs.read(path)
@@ -141,7 +140,7 @@ def fixed(
         executor = stack.enter_context(closing(Executor(workers)))
         repeater = Repeater(executor, source.folder, asked, end.has_passed, clock.tell)
         clock.list_rows = executor.list_rows
-        builds = Builds(source, repeater, own, repository, stack, resume)
+        builds = Builds(source, repeater, own, repository, code, stack, resume)
         new = builds.open(after)
         old = builds.open(before) if before else builds.find_original(is_replaced=after is None)
         note_sabotage(source.settings)
@@ -183,6 +182,16 @@ def fixed(
                 f"its runs also showed {other}, which stays open: close it with `sunder bugs` if it had the same cause"
             )
     return ANSWERS[answer.word][1]
+
+
+def _build(command: str, folder: Path, run: Path, end: Deadline) -> Source | None:
+    """Runs the build command, if there is one. Returns its source, if that is in git."""
+    if not command:
+        return None
+    screen.note(f"building: {command}")
+    return watch_build(
+        folder, run, command, partial(run_build, command, folder, lambda: not end.has_passed())
+    )
 
 
 def _list_gone(
@@ -271,12 +280,16 @@ def _find_repository(command: str) -> Repository:
     return Repository(root=root, build=command, folder=str(Path.cwd().relative_to(root)))
 
 
-def _hash_node_files(replay: inputs.Replay) -> list[str]:
-    """Returns a hash of each file that the nodes get, such as their program."""
-    with suppress(UsageError):  # the attempts report this problem
-        _, sent = plugins.watch_nodes(make_test(replay.settings))
-        return sorted(sha256(each).hexdigest() for each in sent)
-    return []
+@contextmanager
+def _set_variables(variables: Mapping[str, str]) -> Generator[None]:
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(before)
 
 
 @dataclass
@@ -287,6 +300,8 @@ class Builds:
     repeater: Repeater
     own: dict[str, str]
     repository: Repository | None
+    code: Source | None
+    """The source of the files as they are now, if a command has built them."""
     stack: ExitStack
     resumes: bool
     clones: dict[str, Checkout] = field(default_factory=dict[str, Checkout])
@@ -341,14 +356,17 @@ class Builds:
             repeater.tell(f"repeating the failure on {name}")
             yield from repeater.repeat(build, own, ids)
 
-        # A compose file may need the variables.
-        replay = None if build.variables else inputs.plan_replay(self.source, own, own.get("world"))
-        # The key notices many changes, but none inside an image, a folder or an untracked file. So only the user knows
-        # that old attempts still count.
-        content = (self.repository and self.repository.revision()) or (replay and _hash_node_files(replay))
-        key = series.make_key(name, content, sorted(own.items()), plugins.hash_plugins(), repeater.failure)
-        saved = series.read_series(repeater.run, own.get("world", ""))
-        earlier = [each for each in saved if self.resumes and each.startswith(key)]
+        identity = self._identify(build, own)
+        key = series.make_key(name, sorted(own.items()), repeater.failure)
+        saved = series.read_series(repeater.run, own.get("world", "")) if self.resumes else {}
+        earlier = [
+            each for each in saved if each.startswith(key) and identity.continues(saved[each].identity)
+        ]
         if self.resumes and not earlier:
             screen.note(f"{name} has changed, or has no saved attempts, so its attempts begin anew")
-        return Series(name, make, repeater.run, earlier[-1] if earlier else f"{key}-{time.time_ns()}")
+        key = earlier[-1] if earlier else f"{key}-{time.time_ns()}"
+        return Series(name, make, repeater.run, key, identity=identity.records)
+
+    def _identify(self, build: Build, own: dict[str, str]) -> Identity:
+        with _set_variables(build.variables):  # a compose file may need them
+            return Identity([inputs.plan_replay(self.source, own, own.get("world")).settings], self.code)

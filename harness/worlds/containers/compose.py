@@ -177,7 +177,8 @@ def build_images(project: Project) -> Project:
             input=content,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            env=make_environment(),
+            # An attestation has the time of the build. So each job would replace the image that another one is starting.
+            env={"BUILDX_NO_DEFAULT_ATTESTATIONS": "1", **make_environment()},
             text=True,
             errors="replace",
             check=False,

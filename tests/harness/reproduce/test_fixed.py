@@ -18,6 +18,8 @@ from msgspec.structs import replace
 
 import sunder
 from sunder.checkers.obligations import Status
+from sunder.harness.campaign import hashes
+from sunder.harness.campaign.parts import read_part
 from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
 from sunder.harness.judging.failure import list_failures
@@ -240,28 +242,39 @@ def test_only_resume_continues_the_attempts_and_it_repeats_errors(run: str, scri
 
 
 @pytest.mark.parametrize(
-    ("build", "has_git"),
-    [(["--build", "true"], True), (["--build", "true"], False), ([], True)],
-    ids=["in a repository", "in a build outside git", "in the files of the nodes"],
+    ("build", "has_git", "changed"),
+    [
+        ("true", True, "program"),
+        ("true", True, "untracked"),
+        ("true", False, "release/server"),
+        ("", True, "release/server"),
+        ("date +%N > release/server", True, "untracked"),
+    ],
 )
-def test_attempts_are_not_resumed_after_a_change(
-    run: str, script: Script, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, build: list[str], has_git: bool
+def test_attempts_are_resumed_after_a_rebuild_but_not_after_a_change(
+    run: str,
+    script: Script,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    build: str,
+    has_git: bool,
+    changed: str,
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    (program := Path("program")).write_text("mended")
+    Path("program").write_text("mended")
+    Path("release").mkdir()
     commit = (
         "git init -q && git add program && git -c user.name=B -c user.email=b@example.org commit -qm Begin"
     )
     if has_git:
         subprocess.run(["sh", "-c", commit], check=True)
-    if not (build and has_git):
-        monkeypatch.setattr(sunder.World, "list_node_files", lambda *_: [program.read_bytes()])
-    words = "--before", "V=old", *build
+    monkeypatch.setattr(hashes, "list_node_parts", lambda _: {"release": read_part(tmp_path / "release")})
+    words = "--before", "V=old", *(("--build", build) if build else ())
     script(old="FF", new="..")
     assert ask(run, 0, *words)["answer"] == "fixed"
     script(old="FF", new="FF")
     assert ask(run, 0, *words, "--resume")["answer"] == "fixed"
-    program.write_text("broken again")
+    Path(changed).write_text("broken again")
     assert ask(run, 1, *words, "--resume")["answer"] == "not fixed"
 
 
