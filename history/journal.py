@@ -49,6 +49,9 @@ BLOCK_NS = 400_000_000
 BLOCK_BYTES = 256 * 1024
 """A block is written when its events span this time, or have this size."""
 
+Mask = Callable[[bytes], bytes]
+"""Hides the secrets in whole lines, before anything reads or stores them."""
+
 
 class MemoryJournal:
     """Keeps the journal in memory."""
@@ -56,7 +59,8 @@ class MemoryJournal:
     is_cut = False
     """Whether the disk was full, so that the file lacks events."""
 
-    def __init__(self, header: Header) -> None:
+    def __init__(self, header: Header, mask: Mask = builtins.bytes) -> None:
+        self._mask = mask
         self._encode = msgspec.json.Encoder().encode_lines
         self._lines: bytearray = bytearray(self._encode([header]))
         self.listener: Callable[[Sequence[Op]], None] | None = None
@@ -79,7 +83,7 @@ class MemoryJournal:
 
     def bytes(self) -> bytes:
         """Returns the whole journal, as plain text."""
-        return bytes(self._lines)
+        return self._mask(bytes(self._lines))
 
     def _add(self, lines: builtins.bytes, time_ns: int) -> None:
         self._lines += lines
@@ -94,12 +98,12 @@ class Journal(MemoryJournal):
     If the disk is full, the remaining events stay in memory, so that the run can still be judged.
     """
 
-    def __init__(self, path: str | Path, header: Header) -> None:
+    def __init__(self, path: str | Path, header: Header, mask: Mask = builtins.bytes) -> None:
         self.path = Path(path)
         self._fd = os.open(
             self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o644
         )
-        super().__init__(header)
+        super().__init__(header, mask)
         self._unwritten = bytearray()
         self._turn = threading.RLock()
         self._closed = threading.Event()
@@ -110,7 +114,7 @@ class Journal(MemoryJournal):
     def flush(self) -> None:
         """Writes all events to the file."""
         with self._turn:
-            block = compress(bytes(self._lines)) if self._lines else b""
+            block = compress(super().bytes()) if self._lines else b""
             self._lines.clear()
             # If the disk is almost full, `os.write` may write only a part of the data. In this case, the next attempt
             # raises the error.
@@ -131,7 +135,7 @@ class Journal(MemoryJournal):
 
     def bytes(self) -> bytes:
         with self._turn:
-            return _unpack(io.BytesIO(self.path.read_bytes() + self._unwritten))[0] + self._lines
+            return _unpack(io.BytesIO(self.path.read_bytes() + self._unwritten))[0] + super().bytes()
 
     def _add(self, lines: builtins.bytes, time_ns: int) -> None:
         with self._turn:

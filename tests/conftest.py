@@ -3,11 +3,13 @@
 import gc
 import signal
 
+import pytest
 from browser import browser, page
 from hypothesis import settings
 from worlds import lent, play, stage
 
 from examples import FRESH
+from sunder.harness.common import masking
 
 __all__ = ["browser", "lent", "page", "play", "stage"]  # fixtures for every test
 
@@ -20,6 +22,11 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # With Python's default of 700, the collector walks through all tests and modules again and again.
 gc.set_threshold(50_000)
+
+
+@pytest.fixture(autouse=True)
+def _forget_secrets():
+    masking.forget()
 
 
 def pytest_collection_finish() -> None:

@@ -13,7 +13,7 @@ from typing import NoReturn, cast
 import click
 
 from sunder.harness.cli.options import load_named_plugins, with_plugins
-from sunder.harness.common import exits, processes, screen, startup
+from sunder.harness.common import exits, masking, processes, screen, startup
 from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import MachineProblem, UsageError, explain_file_error, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
@@ -116,6 +116,8 @@ def cli() -> None:
 
 def call(arguments: Sequence[str]) -> int:
     """Runs one command and returns its exit code. Prints every expected error as one sentence."""
+    masking.add_variables(os.environ)
+    masking.add_command(arguments)
     try:
         compiled.report = lambda message: click.echo(f"sunder: {message}", err=True)
         code = cli.main(args=list(arguments), prog_name="sunder", standalone_mode=False, obj=list(arguments))
@@ -169,7 +171,7 @@ def _no_such_option(problem: click.NoSuchOption) -> str:
 
 
 def _complain(message: str, code: int) -> int:
-    screen.note(f"sunder: {short(' '.join(message.split()), 2_000)}")
+    screen.note(f"sunder: {short(' '.join(masking.mask(message).split()), 2_000)}")
     return code
 
 

@@ -12,7 +12,7 @@ from typing import IO, Any, TypeVar
 
 import msgspec
 
-from sunder.harness.common import processes, progress
+from sunder.harness.common import masking, processes, progress
 
 _Request = TypeVar("_Request")
 
@@ -73,7 +73,7 @@ class Child:
         """Returns the last 4,000 bytes of the process's error output."""
         end = self._errors.seek(0, os.SEEK_END)
         self._errors.seek(max(0, end - 4_000))
-        return self._errors.read().decode("utf-8", "replace")
+        return masking.mask(self._errors.read().decode("utf-8", "replace"))
 
     def close(self) -> None:
         """Kills the process."""

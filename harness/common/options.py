@@ -14,6 +14,7 @@ from typing import Any, Literal, TypeVar, cast, get_args, get_origin
 
 import msgspec
 
+from sunder.harness.common import secret_names
 from sunder.harness.common.dates import Date, read_date
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.history.durations import duration_seconds
@@ -59,6 +60,9 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     """Whether a file from somebody else may set this value. By default, such a file may set numbers, switches, words from
     a list and repeated texts. It may not set other text, which could name a path, a host or code."""
 
+    secret: bool = False
+    """Whether its value is a secret, whatever its name."""
+
     only_in: Literal["", "simulator", "real nodes"] = ""
     """Where the setting has an effect. Empty means everywhere."""
 
@@ -80,7 +84,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def help(self) -> str:
         """The help text of the option, including the default."""
-        if not self.description or self.default in (None, False, (), ""):
+        if not self.description or self.default in (None, False, (), "") or self.is_secret(self.default):
             return self.description
         return f"{self.description}  [default: {self.text(self.default)}]"
 
@@ -97,6 +101,11 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     def usage(self) -> str:
         """How users give the setting on the command line, such as `--hosts FILE` or `--set hold=DURATION`."""
         return " ".join(self.spell(self.metavar or True))
+
+    def is_secret(self, value: object) -> bool:
+        """Whether sunder must mask this value. Numbers and words from a list are never secret."""
+        is_text = isinstance(value, str) and not self.by_file
+        return is_text and (self.secret or secret_names.is_secret(self.field, str(value)))
 
     def spell(self, value: str | bool) -> list[str]:
         """Returns the words of a command line that choose this value."""
@@ -188,6 +197,7 @@ def option(
     metavar: str = "",
     name: str = "",
     has_flag: bool = True,
+    secret: bool = False,
 ) -> Any:
     """Declares an option of a client, a database or a world, such as `acks = sunder.option("replicas that must store a record",
     "all", "1")`.
@@ -199,6 +209,8 @@ def option(
     chooses among them and the default. If the default is known to fail under some faults, such as `power-loss`, and these
     values must not, list the faults in `protects_from`. Shrinking then keeps the option as long as it keeps such a fault,
     and the seed does not combine the default with one.
+
+    sunder masks the value of a `secret` option in all that it writes. A name such as `password` or `api_token` is enough.
 
     The option of a world is a flag of its own, such as `--zone`. `name` replaces the attribute's name there, and `metavar`
     stands for the value in the help. With `has_flag=False`, users write `--set zone=VALUE` instead.
@@ -212,12 +224,15 @@ def option(
     for value in (default, *others):
         if type(value) not in (int, float, bool, str):
             raise UsageError(f"the value of an option must be a number, text, True or False, not {value!r}")
+    if secret and (others or not isinstance(default, str)):
+        raise UsageError("a secret option must have a text as its default, and no list of values")
     form = _choice((default, *others)) if others else form_of(type(default))
     return Option(
         description=description,
         metavar=metavar or form.metavar,
         name=name,
         has_flag=has_flag,
+        secret=secret,
         form=form,
         default=default,
         varies=(default, *varies) if varies else (),

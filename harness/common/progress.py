@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-from sunder.harness.common import screen
+from sunder.harness.common import masking, screen
 from sunder.history.limits import printable
 
 if TYPE_CHECKING:
@@ -203,7 +203,7 @@ def _render(board: Board, columns: int, lines: int) -> RenderableType:
     from rich.text import Text
 
     def cut(text: str, width: int) -> Text:
-        (shown := Text(printable(text))).truncate(max(1, width), overflow="ellipsis")
+        (shown := Text(printable(masking.mask(text)))).truncate(max(1, width), overflow="ellipsis")
         return shown
 
     parts: list[RenderableType] = []

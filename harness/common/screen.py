@@ -11,6 +11,7 @@ from typing import Any, TextIO
 
 import msgspec
 
+from sunder.harness.common.masking import mask
 from sunder.history.limits import printable
 
 COLUMNS_MIN = 40
@@ -40,7 +41,7 @@ def note(text: str) -> None:
 
 def lines(text: str, stream: TextIO | None = None) -> None:
     """Prints text that has several lines, such as a traceback."""
-    _print(text.split("\n"), stream or sys.stdout)
+    _print(mask(text).split("\n"), stream or sys.stdout)
 
 
 def json(content: Any) -> None:
@@ -57,7 +58,7 @@ def _print(texts: list[str], stream: TextIO) -> None:
     """Prints lines. Escapes all control characters except the colours from `paint`."""
     try:
         for text in texts:
-            parts = _COLOUR_CODE.split(text)
+            parts = _COLOUR_CODE.split(mask(text))
             parts = [f"\x1b[{part}m" if i % 2 else printable(part) for i, part in enumerate(parts)]
             print(
                 "".join(parts) + "\n", end="", file=stream, flush=True
@@ -77,7 +78,7 @@ def prose(text: str, stream: TextIO | None = None) -> None:
     target = stream or sys.stdout
     columns = shutil.get_terminal_size().columns
     if target.isatty() and columns >= COLUMNS_MIN:
-        lines(wrap_text(text, columns), target)
+        lines(wrap_text(mask(text), columns), target)
     else:
         _print([text], target)
 

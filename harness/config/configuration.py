@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.common import options
+from sunder.harness.common import masking, options
 from sunder.harness.common.errors import PLUGGABLE, UsageError, refuse_unknown
 from sunder.harness.common.options import Option
 from sunder.harness.common.yaml_text import RepeatedKey
@@ -31,7 +31,7 @@ from sunder.harness.config.registry import (
     usual_system,
 )
 from sunder.harness.config.settings import ALL, BUILT_IN, Declarations, Settings
-from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec import declaration, secrets
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parameters import Parameters
 from sunder.harness.core.spec.parts import Choices, Deployment, Timing
@@ -138,7 +138,10 @@ def settings_of(values: Mapping[str, Any]) -> Settings:
     """
     settings = _with_values(Settings(), values)
     own, known = dict(settings.options), options_of_system(settings.system)
-    if known is not None:
+    if known is None:
+        masking.add_variables(own)
+    else:
+        secrets.add_options(settings.system, known, own)
         found = options.read(known, own, f"option of {settings.system}")
         own = {name: value for name, value in found.items() if value != known[name].default}
     return msgspec.structs.replace(settings, options=tuple(sorted(own.items())))
@@ -365,6 +368,14 @@ def must_repeat(source: str, missing: Mapping[str, str]) -> UsageError:
 
     The message contains no complete command to copy, because a stranger may have written the file.
     """
+    for name in list_withheld_options(missing):
+        if any(
+            masking.has_secret(name, v) or masking.MASK in v
+            for v in re.findall(rf"\b{name}=([^,]*)", missing["options"])
+        ):
+            return UsageError(
+                f"{source} cannot set the option {name}, which is secret: give its value with {' '.join(placeholders(missing))}"
+            )
     named = ", ".join(text for key, text in missing.items() if list_options()[key].metavar)
     return UsageError(
         f"{source} cannot set {', '.join(list_options()[key].name for key in missing)}{f' (it names {named})' if named else ''}, because "
@@ -438,6 +449,7 @@ def validate(s: Settings, *, elsewhere: bool = False) -> None:
 def check_test(test: Test, *, elsewhere: bool = False) -> None:
     """Raises UsageError for the first problem with a test. `elsewhere` means the same as in `validate`."""
     world, chosen = test.world, Choices.of(test.database).chosen.items()
+    secrets.require_options(dict(chosen))
     must_be_obligations([*test.waive, *Checks.of(test.database).waived])
     if unfit := set(chosen) - set(fitting(chosen, test.database.name, world.name)):
         names = ", ".join(sorted(name for name, _ in unfit))
@@ -518,7 +530,7 @@ def flags(s: Settings, *, also: Iterable[str] = ()) -> list[str]:
 
 
 def list_choices(s: Settings, *, also: Iterable[str] = ()) -> list[tuple[Option, str | bool]]:
-    """Returns the settings that `flags` writes, each with its value. A setting that is repeated has several items."""
+    """Returns the settings that `flags` writes, each with its masked value. A repeated setting has several items."""
     always = set(also)
     if s.planted_bug is not None and s.preset is None:
         # Always include --workload. Without it, the option for the planted bug also sets the workload and other
@@ -552,15 +564,15 @@ def own_settings(s: Settings) -> dict[str, str]:
 
 
 def own_flags(own: Mapping[str, str]) -> list[str]:
-    """Returns the result of `own_settings` as command-line flags."""
-    return [word for key, text in own.items() for word in list_options()[key].spell(text)]
+    """Returns the result of `own_settings` as command-line flags, with masks for secrets."""
+    return [word for key, text in own.items() for word in list_options()[key].spell(masking.mask(text))]
 
 
 def _write_choice(option: Option, value: Any) -> list[tuple[Option, str | bool]]:
     if isinstance(value, bool):
         return [(option, value)]
     texts = (value or ()) if option.form.is_repeated else [option.text(value)]
-    return [(option, text) for text in texts if text]
+    return [(option, masking.mask(text)) for text in texts if text]
 
 
 def record_settings(s: Settings, drawn: Mapping[str, Any]) -> dict[str, Any]:

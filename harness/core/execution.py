@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from msgspec import structs
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.common import masking, scratch
 from sunder.harness.common import progress as display
-from sunder.harness.common import scratch
 from sunder.harness.common.errors import (
     MachineProblem,
     NoProgress,
@@ -23,9 +23,12 @@ from sunder.harness.common.errors import (
     identify_error,
 )
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.private_folder import open_private_folder
 from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
+from sunder.harness.core.spec import secrets
 from sunder.harness.core.spec.live_judging import has_judge, is_judged_live
+from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.judging import run_files
@@ -73,6 +76,8 @@ def run(
     Without a `progress` function, the run adds its round to the progress line of the process, if there is one.
     """
     began, own_folder = perf_counter(), folder
+    secrets.require_options(Choices.of(test.database).chosen)
+    secrets.add_secrets(test)
     if progress is None and display.is_shown():
         progress = _watch_rounds()
     if test.lacks_value_limit:
@@ -176,8 +181,10 @@ def record(
     test: Test, folder: Path | None, progress: Callable[[Progress], None] | None, live: LiveJudge | None
 ) -> Recorded:
     """Runs a test in this process. It gets a new copy of the database, whose hooks may keep state."""
-    cluster = RunningCluster.open(replace(test), folder)
-    return open_session(cluster, folder, progress, judge=live).record(run_rounds)
+    is_private = masking.has_secrets() and not test.world.simulated
+    with open_private_folder(folder) if folder and is_private else nullcontext(folder) as for_world:
+        cluster = RunningCluster.open(replace(test), for_world)
+        return open_session(cluster, folder, progress, judge=live, mask=masking.mask).record(run_rounds)
 
 
 def _record_in_world(
@@ -185,17 +192,28 @@ def _record_in_world(
 ) -> Recorded:
     """Lets the world record the run. After an error, returns the history so far, if that has operations."""
     try:
-        return test.world.record(test, folder, progress, live, partial(record, test, folder, progress, live))
+        here = partial(record, test, folder, progress, live)
+        return _mask(test.world.record(test, folder, progress, live, here))
     except Exception as problem:
         if folder is None or not has_operations(folder / run_files.HISTORY):
             raise
-        return Recorded(
+        recorded = Recorded(
             journal=b"" if live and is_judged_live(test) else read_text(folder / run_files.HISTORY),
             errors=(describe_error(problem),),
             raised=identify_error(problem),
             is_partial=True,
             mistake=str(problem) if isinstance(problem, UsageError) else "",
         )
+        return _mask(recorded)
+
+
+def _mask(recorded: Recorded) -> Recorded:
+    """The checkers get the masked history too, so a saved run gets the same verdict."""
+    if not masking.has_secrets():
+        return recorded
+    names = ("errors", "mistake", "logs", "environment", "capture", "changes")
+    masked = {name: masking.mask_data(getattr(recorded, name)) for name in names}
+    return structs.replace(recorded, journal=masking.mask(recorded.journal), **masked)
 
 
 def _judge(test: Test, recorded: Recorded, live: JudgeProcess | PrefixJudge | None) -> Judged:

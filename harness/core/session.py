@@ -39,7 +39,7 @@ from sunder.harness.judging.live import Findings, LiveJudge, Question
 from sunder.harness.judging.result import Recorded
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.history.alarms import ENDLESS_LOOP, Processes
-from sunder.history.journal import Journal, MemoryJournal
+from sunder.history.journal import Journal, Mask, MemoryJournal
 from sunder.history.op import FAILURE, NEMESIS, Header, Op, Process
 from sunder.history.recorder import Recorder
 from sunder.machine.draws import Draws
@@ -323,6 +323,7 @@ def open_session(
     progress: Callable[[Progress], None] | None = None,
     seeds: Seeds | None = None,
     judge: LiveJudge | None = None,
+    mask: Mask = bytes,
 ) -> Session:
     """Prepares a run without starting the nodes. Raises UsageError if the world cannot inject one of the faults.
 
@@ -337,7 +338,9 @@ def open_session(
     header = _make_header(test, world.nodes, supports)
     if has_windows := judge is not None and is_long(test):
         header = msgspec.structs.replace(header, windows=True)
-    journal = MemoryJournal(header) if folder is None else Journal(folder / run_files.HISTORY, header)
+    journal = (
+        MemoryJournal(header, mask) if folder is None else Journal(folder / run_files.HISTORY, header, mask)
+    )
     recorder = Recorder(journal, world.now_ns)
     recorder.serving = cluster.served
     keys = Keys(test, is_judged_live=has_windows)

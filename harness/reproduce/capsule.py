@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.core import samples
 from sunder.harness.judging import run_files
 
@@ -52,7 +53,8 @@ def pack(folder: Path, file: Path) -> int:
         raise UsageError(f"{file} exists: choose another file, or remove it")
     parts = [folder / name for name in PARTS if (folder / name).is_file()]
     parts += sorted((folder / run_files.NODES).glob("*.log"))
-    parts += sorted((folder / run_files.CLIENT).rglob("*.txt"))
+    copies = (folder / run_files.CLIENT).rglob("*.txt")
+    parts += sorted(each for each in copies if not is_env_file(each))  # earlier releases have copied these
     temporary = file.with_name(file.name + ".part")
     try:
         with zipfile.ZipFile(temporary, "x") as archive:

@@ -9,7 +9,7 @@ from types import FrameType
 
 from msgspec.structs import replace
 
-from sunder.harness.common import scratch, screen
+from sunder.harness.common import masking, scratch, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
@@ -46,7 +46,15 @@ def prepare(replay: Replay) -> Test:
 
 
 def read_events(source: Input) -> list[Event]:
-    return capture.read(source.folder / run_files.CAPTURE) if source.folder else []
+    """Returns the capture as a replay would make it, so with the secrets that the user has given again."""
+    return _unmask(capture.read(source.folder / run_files.CAPTURE)) if source.folder else []
+
+
+def _unmask(events: list[Event]) -> list[Event]:
+    for each in events if masking.has_secrets() else ():
+        if b"*" in each.content:
+            each.content = masking.unmask_binary(each.content)
+    return events
 
 
 def choose_moment(
@@ -156,7 +164,7 @@ def take_stacks(source: Input, test: Test, moment: Moment, events: Sequence[Even
 
     if test.world.simulated:
         replayed = capture.unpack(simulate(test, moment, events, read_frames).recorded.capture)
-        recent = capture.hash_recent(replayed, moment.node, moment.at_ns)
+        recent = capture.hash_recent(_unmask(replayed), moment.node, moment.at_ns)
     else:
         with scratch.folder("cores") as cores, suppress(_Taken):
             wanted = plan_inspection(source, moment, events)

@@ -24,6 +24,7 @@ from sunder.harness.config.loading import choose_system
 from sunder.harness.config.objects import make_test, with_date, world_settings
 from sunder.harness.config.registry import WORLDS, find_world, fitting, options_of_system
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.spec import secrets
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import World
@@ -314,6 +315,8 @@ def _choose_settings(source: Input, world: str, own: Mapping[str, Any]) -> Setti
     configuration.check_names(settings)
     configuration.check_world_settings(settings)
     test = make_test(settings, source.schedule)
+    secrets.require_variables(test, source.environment.get(secrets.VARIABLES, ()))
+    secrets.add_secrets(test)
     for problem in chain(test.world.problems(test), test.world.missing(test.database)):
         raise UsageError(problem)
     for problem in test.database.problems():

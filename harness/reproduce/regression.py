@@ -1,5 +1,6 @@
 """Prepares the replay in the regression tests that `sunder shrink --emit` writes."""
 
+import os
 import warnings
 from collections.abc import Collection, Generator, Mapping, Sequence
 from typing import Any
@@ -8,6 +9,9 @@ from unittest import SkipTest
 from msgspec.structs import replace
 
 from sunder.harness.common import screen
+from sunder.harness.common.errors import UsageError
+from sunder.harness.common.masking import MASK
+from sunder.harness.config import configuration
 from sunder.harness.config.loading import load
 from sunder.harness.config.plugins import load_all
 from sunder.harness.config.project.place import FILE, find_file
@@ -53,6 +57,8 @@ def replay_in_test(
     Raises AssertionError if the attempts prove nothing, for example because a fault has no effect any more. Raises
     SkipTest if the world is not available here, and UsageError if the schedule cannot be run.
 
+    The value of a secret option comes from the variable SUNDER_OPTIONS, as in `api_token=VALUE`.
+
     `plugins` are files or modules to load first. A project is also built. `own` holds options that cannot be set in a
     schedule, such as `compose`. Paths are relative to the working directory.
     The test warns if it passes with another `scheduling` than that of its failure.
@@ -67,6 +73,8 @@ def replay_in_test(
         raise SkipTest(reason)
     for name in plugins:
         load(str(find_file() or name) if name == FILE else name, is_default=False)
+    if "options" in own:
+        own["options"] = _give_secrets(own["options"])
     replay = plan_replay(of_schedule(schedule, world), own)
     source = replace(replay.source, schedule=races.multiply(replay.source.schedule, kind))
     maker = Maker(Original((), unproved, ineffective, broken), Runner(replace(replay, source=source)))
@@ -89,3 +97,19 @@ def replay_in_test(
     if warning := explain_scheduling(world, scheduling):
         warnings.warn(warning, stacklevel=2)
     return results[ORIGINAL]
+
+
+def _give_secrets(written: object) -> dict[str, Any]:
+    """Replaces the masked options. Raises UsageError if the environment lacks one."""
+    variable = configuration.GENERAL["options"].variable
+    options, given = (
+        dict(configuration.read({"options": each}).get("options", ()))
+        for each in (written, os.environ.get(variable) or None)
+    )
+    for name in (name for name, value in options.items() if MASK in str(value)):
+        if name not in given:
+            raise UsageError(
+                f"the option {name} is secret, so this test lacks its value: set the variable {variable} to {name}=VALUE"
+            )
+        options[name] = given[name]
+    return options

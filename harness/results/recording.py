@@ -27,10 +27,12 @@ from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
+from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
+from sunder.harness.core.spec import secrets
 from sunder.harness.explain import explanation, unusual
 from sunder.harness.explain.case import list_lines
 from sunder.harness.judging import run_files
@@ -93,7 +95,12 @@ class Recording:
         title = f"{settings.title}-{repeats}" if repeats else settings.title
         variables: Mapping[str, str] = {} if folder else os.environ  # campaigns ignore these variables
         folder = folder or create_folder(Path(settings.runs), title, settings.seed, now)
+        needed: list[str] = []
+        with contextlib.suppress(UsageError):  # the run itself reports this problem
+            secrets.add_secrets(test := make_test(settings))
+            needed = secrets.list_secret_variables(test)
         started = {**surroundings.describe(settings.system), "started": f"{now:%Y-%m-%dT%H:%M:%SZ}"}
+        started |= {secrets.VARIABLES: needed} if needed else {}
         copies, missing = plugins.copies(settings)
         started |= {"not_copied": missing} if missing else {}
         recording = cls(folder, settings, started, bool(repeats), variables)

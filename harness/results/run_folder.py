@@ -11,6 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.common import masking
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration, plugins
@@ -24,6 +25,7 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.result import Result
 from sunder.harness.results import output
 from sunder.history import capture, limits, versions
+from sunder.history.blocks import GZIP
 
 T = TypeVar("T")
 
@@ -57,17 +59,19 @@ class _Environment(msgspec.Struct):
     planted_bug: dict[str, Any] | None = None
     plugins: dict[str, str] = {}
     not_copied: list[str] = []
+    secret_variables: list[str] = []
     revision: str | None = None
     failure: Failure | None = None
 
 
 def write_file(path: Path, content: bytes | str) -> None:
-    """Writes a file atomically."""
+    """Writes a file atomically, and masks its secrets. Compressed content must be masked already."""
+    content = content.encode() if isinstance(content, str) else content
     temporary = path.with_name(f".{path.name}-{os.getpid()}")
     try:
         temporary.unlink(missing_ok=True)
         with temporary.open("xb") as file:  # the mode `x` never follows a link
-            file.write(content.encode() if isinstance(content, str) else content)
+            file.write(content if content.startswith(GZIP) else masking.mask_file(content))
         temporary.chmod(0o644)
         temporary.replace(path)
     except BaseException:
@@ -297,9 +301,9 @@ def chosen_variables(settings: Settings) -> list[str]:
     """Returns the variables of the user's shell that a compose file needs again, such as `REDIS_VERSION=8.0`."""
     if settings.compose is None:
         return []
-    from sunder.harness.worlds.containers import compose
+    from sunder.harness.worlds.containers import variables
 
     return [
         f"{name}={shlex.quote(value)}"
-        for name, value in compose.chosen_variables(Path(settings.compose)).items()
+        for name, value in variables.list_chosen(Path(settings.compose)).items()
     ]

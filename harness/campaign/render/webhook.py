@@ -7,6 +7,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.harness.common import masking
 from sunder.harness.common.errors import UsageError
 
 VARIABLE = "SUNDER_WEBHOOK"
@@ -51,7 +52,7 @@ def post(url: str, body: dict[str, Any]) -> str | None:
         raise_on_status=False,
         respect_retry_after_header=False,
     )
-    content = msgspec.json.encode(body)
+    content = masking.mask(msgspec.json.encode(body))
     with requests.Session() as session:
         session.headers.update({"Content-Type": "application/json", "User-Agent": "sunder"})
         session.mount(url, HTTPAdapter(max_retries=retry))

@@ -19,8 +19,8 @@ def capsule(path: Path, output: Path | None) -> int:
     """Pack a run into one file that you can send.
 
     The capsule holds the history, schedule, settings, results, node logs and report. `check`, `replay`, `shrink` and `report` accept it
-    like a run folder and unpack it under runs/capsules. A red run in lockstep also holds what its nodes sent and wrote,
-    including any passwords.
+    like a run folder and unpack it under runs/capsules. A red run in lockstep also holds what its nodes sent and wrote.
+    Secrets are masked, and .env files are left out (see `sunder docs security`).
 
     \b
         sunder capsule runs/latest -o lost-hint.sunder

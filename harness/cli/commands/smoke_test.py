@@ -20,7 +20,7 @@ from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.smoke_test import try_database
-from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec import declaration, secrets
 from sunder.harness.core.spec.world import World
 from sunder.history.plural import count
 
@@ -67,7 +67,7 @@ def try_(file: str | None, **flags: Any) -> int:
     settings = configuration.resolve(
         flags | fixed, {name: each for name, each in os.environ.items() if name in variables}
     )
-    test = build_test(settings)
+    secrets.add_secrets(test := build_test(settings))
     if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen)
 

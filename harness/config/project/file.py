@@ -7,13 +7,16 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from string import Template
 from typing import Annotated, Any, NamedTuple, cast, get_origin
 
 import msgspec
 import yaml
 
+from sunder.harness.common import masking
 from sunder.harness.common.decoding import convert
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.options import format_value
 from sunder.harness.common.yaml_text import document, read_text
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Replication, Timing, Tolerance
 
@@ -60,6 +63,7 @@ class Content(msgspec.Struct, frozen=True, kw_only=True):
     set_up: Command = ""
     maintenance: dict[str, Command | dict[str, Any]] = {}
     options: dict[str, Value | Annotated[list[Value], SOME]] = {}
+    secrets: list[str] = []
 
     deployment: dict[str, Any] = {}
     timing: dict[str, Any] = {}
@@ -138,6 +142,7 @@ def read_project(path: Path) -> ProjectFile:
 
 @cache
 def _parse(path: Path, text: str) -> ProjectFile:
+    masking.add_file(text)  # a message about a mistake may quote the file
     with document(text, os.path.relpath(path)) as (loader, root):
         if not isinstance(root, yaml.MappingNode):
             raise UsageError(f"{os.path.relpath(path)} has no keys: remove it, and run `sunder init`")
@@ -165,7 +170,20 @@ def _parse(path: Path, text: str) -> ProjectFile:
         raise project.refuse(
             f"name cannot be {project.name!r}: use lower-case letters, digits, - and _", "name"
         )
+    _add_secrets(project)
     return project
+
+
+def _add_secrets(project: ProjectFile) -> None:
+    masking.add_public((project.name, project.content.image, *project.list_sources()))
+    masking.declare(project.content.secrets)
+    for word in project.words:
+        masking.add_command(word.text)
+    for name, value in (*project.content.environment.items(), *project.content.options.items()):
+        if isinstance(value, list):
+            masking.add_choices(value)
+        elif not Template(text := format_value(value)).get_identifiers():
+            masking.add_variables({name: Template(text).safe_substitute()})
 
 
 def _list_words(node: yaml.Node, keys: tuple[str, ...]) -> Iterator[Word]:

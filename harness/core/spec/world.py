@@ -181,6 +181,13 @@ class World:
         """Returns the content of each file that the nodes get."""
         return []
 
+    def add_secrets(self, test: Test) -> None:
+        """Masks the secrets that the nodes get from now on (common/masking.py)."""
+
+    def list_variables(self, database: Database) -> dict[str, str]:
+        """Returns the user's variables that describe the nodes, such as those in a compose file. A value may be empty."""
+        return {}
+
     def diagnose(self) -> Diagnosis:
         """Finds out which faults work on this machine, for `sunder doctor`. Raises UsageError if it cannot."""
         raise UsageError(

@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from sunder.harness.common import masking
 from sunder.harness.results.report.markup import LAYOUT, Content, Markup, el, join
 from sunder.history.limits import printable
 
@@ -196,7 +197,7 @@ def document(
         el("link", rel="icon", href=f"data:image/svg+xml,{quote(favicon(verdict))}"),
         el("style", Markup(style)),
     )
-    packed = zlib.compress(msgspec.json.encode(all_printable(msgspec.to_builtins(data))))
+    packed = zlib.compress(masking.mask(msgspec.json.encode(all_printable(msgspec.to_builtins(data)))))
     parts = (
         el("script", base64.b64encode(packed).decode(), type="application/octet-stream", id="data"),
         el("script", Markup(script)),

@@ -57,6 +57,21 @@ class ContainerWorld(RealWorld):
         file = self.find_compose_file(database)
         return compose.read_project(file, Deployment.of(database).variables) if file else compose.Project()
 
+    def add_secrets(self, test: Test) -> None:
+        super().add_secrets(test)
+        if file := self.find_compose_file(test.database):
+            from sunder.harness.worlds.containers import variables
+
+            variables.add_secrets(file, self.read_project(test.database))
+
+    def list_variables(self, database: Database) -> dict[str, str]:
+        if not (file := self.find_compose_file(database)):
+            return {}
+        from sunder.harness.worlds.containers import variables
+
+        options = Deployment.of(database).variables
+        return {name: value for name, value in variables.list_variables(file).items() if name not in options}
+
     def choose_roles(self, database: Database) -> dict[str, str]:
         """Returns the role of each service of the compose file. Raises UsageError if the roles are not clear."""
         if self.find_compose_file(database) is None:
@@ -198,7 +213,7 @@ class Docker(ContainerWorld):
         provider.stays_reachable = keep
         # The containers of a user must lose their faults at the end, and they stay anyway.
         if test.fail_fast and isinstance(provider, Containers) and not self.finds_running_nodes(database):
-            provider.keep_file = folder.resolve() / run_files.KEPT
+            provider.keep_file = (folder / run_files.KEPT).resolve()
         return provider
 
     def record(

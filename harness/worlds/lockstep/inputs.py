@@ -9,11 +9,12 @@ from functools import cache
 from hashlib import sha256
 from pathlib import Path
 
+from msgspec import to_builtins
 from msgspec.json import encode
 from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
-from sunder.harness.common import own_code
+from sunder.harness.common import masking, own_code
 from sunder.harness.planted_bugs.apply import FROZEN
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.lockstep import BYTECODE, End
@@ -55,8 +56,9 @@ def list_variables() -> dict[str, str]:
 def summarize(end: End) -> dict[str, str]:
     """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
     found = {group: _hash_set({digest for _, digest in files}) for group, files in _group_files(end).items()}
-    # One hash covers all variables, because that of a single password could be guessed.
-    found["the environment variables"] = sha256(repr(list_variables()).encode()).hexdigest()[:16]
+    # Secrets stay out of all hashes, because they could be guessed from them.
+    variables = masking.mask_data(list_variables())
+    found["the environment variables"] = sha256(repr(variables).encode()).hexdigest()[:16]
     found["the kernel"] = os.uname().release
     return found if end.hides_processor else found | {"the processor": _read_processor()}
 
@@ -89,10 +91,14 @@ def _hash_set(texts: set[str]) -> str:
 def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:
     """Returns a hash of how each image starts. It leaves out paths of this machine, and the ID that each build changes."""
     return {
-        f"the service {name}": sha256(encode(replace(each, mounts=(), software={}))).hexdigest()[:16]
+        f"the service {name}": _hash_service(replace(each, mounts=(), software={}))
         for name, each in blueprints.items()
         if each is not None and each.entrypoint is not None
     }
+
+
+def _hash_service(blueprint: Blueprint) -> str:
+    return sha256(encode(masking.mask_data(to_builtins(blueprint, builtin_types=[bytes])))).hexdigest()[:16]
 
 
 @cache

@@ -12,11 +12,12 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common import scratch
+from sunder.harness.common import masking, scratch
 from sunder.harness.common.dates import to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, NodeProblem, UsageError
 from sunder.harness.config import plugins
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.private_folder import copy_masked
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
@@ -29,6 +30,7 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services, stalls
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
+from sunder.harness.worlds.lockstep.history_copy import HistoryCopy
 from sunder.harness.worlds.lockstep.messages import Event, Job
 from sunder.harness.worlds.nodes.program import SITE
 from sunder.harness.worlds.nodes.programs import Programs
@@ -64,9 +66,10 @@ def record(
 ) -> Recorded:
     """Does what `World.record` does. Raises UsageError if a program does something that lockstep cannot model."""
 
+    copy = None if folder is None else HistoryCopy(folder / run_files.HISTORY)
+
     def save_history() -> bool:
-        source = exchange / "shared" / messages.RUN / run_files.HISTORY
-        return folder is None or _append_rest(source, folder / run_files.HISTORY)
+        return copy is None or copy.update(exchange / "shared" / messages.RUN / run_files.HISTORY)
 
     def hear(event: Event) -> Findings | None:
         is_saved = save_history()
@@ -90,12 +93,14 @@ def record(
             if folder is not None:
                 with suppress(OSError):  # the controller has copied the logs only if they had an alarm
                     logs = exchange / "shared" / messages.RUN / run_files.NODES
-                    shutil.copytree(logs, folder / run_files.NODES, dirs_exist_ok=True)
+                    shutil.copytree(
+                        logs, folder / run_files.NODES, copy_function=masking.copy_file, dirs_exist_ok=True
+                    )
             raise
         is_saved = save_history()
         if folder is not None:
-            own = shutil.ignore_patterns(run_files.HISTORY, run_files.NODES)  # `Recorded` has these
-            shutil.copytree(exchange / "shared" / messages.RUN, folder, ignore=own, dirs_exist_ok=True)
+            own = run_files.HISTORY, run_files.NODES  # `Recorded` has these
+            copy_masked(exchange / "shared" / messages.RUN, folder, without=own)
             shutil.copy(exchange / TRACE, folder)
     assert answer.recorded is not None
     environment = {
@@ -117,17 +122,6 @@ def record(
         is_cut=is_cut,
         functions=end.functions,
     )
-
-
-def _append_rest(source: Path, copy: Path) -> bool:
-    """Updates the copy of a growing file, so that a killed run has its history. Returns whether the copy is complete."""
-    try:
-        with source.open("rb") as old, copy.open("ab") as new:
-            old.seek(new.tell())
-            shutil.copyfileobj(old, new)
-    except OSError:
-        return False
-    return True
 
 
 def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:

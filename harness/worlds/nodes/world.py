@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
-from sunder.harness.common import processes, scratch
+from sunder.harness.common import masking, processes, scratch, secret_names
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.database import Database, has_program, list_client_options, list_options
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Releases
 from sunder.harness.core.spec.test import Test
@@ -147,6 +151,22 @@ class RealWorld(World):
         programs = Programs(cluster, self, cluster.test.database)
         addresses = dict.fromkeys(cluster.test.nodes, "127.0.0.1")
         return [content for node in addresses for content in programs.build(node, addresses).files.values()]
+
+    def add_secrets(self, test: Test) -> None:
+        database = copy(test.database)  # its hooks may keep state
+        module = getattr(sys.modules.get(type(database).__module__), "__file__", None)
+        for folder in (Path.cwd(), *([Path(module).parent] if module else ())):
+            masking.add_env_files(folder)
+        nodes = [Node(name, "127.0.0.1", database.port) for name in test.nodes]
+        for node in nodes:
+            with suppress(Exception):  # the run reports a hook that fails
+                masking.add_variables(database.environment(node, nodes))
+                command = database.command(node, nodes)
+                masking.add_command(command.values() if isinstance(command, Mapping) else command)
+                for name, file in database.files(node, nodes).items():
+                    if secret_names.is_settings_file(name):
+                        text = masking.read_settings(file) if isinstance(file, Path) else file
+                        masking.add_file(text.decode(errors="replace") if isinstance(text, bytes) else text)
 
     def missing(self, database: Database) -> Iterator[str]:
         if not (has_program(database) or self.uses_images(database) or self.finds_running_nodes(database)):

@@ -16,6 +16,7 @@ from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.core import execution
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.smoke_test import try_database
+from sunder.harness.core.spec import secrets
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
@@ -80,7 +81,7 @@ def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
             return Answer(workloads=cluster.world.run(steps))
         case Record(nodes=nodes):
             folder = None if job.folder is None else Path(job.folder)
-            test = _build_test(nodes)
+            secrets.add_secrets(test := _build_test(nodes))
             with execution.start_judge(test, folder) as judge:
                 return Answer(recorded=execution.record(test, folder, tell, judge))
 

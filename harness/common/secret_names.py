@@ -1,0 +1,130 @@
+"""Decides which options and variables are secrets, by their names and values. `masking.py` then hides them.
+
+The last word of a name decides. A password is a secret with any value. A token is one unless it is a number, because a
+ring has tokens too. Other words, such as `key`, have many meanings, so the value must also look random.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+from pathlib import PurePath
+from urllib.parse import unquote
+
+PASSWORD = r"(?:password|passwd|passphrase|pwd)"
+CREDENTIAL = (
+    r"(?:token|secret|credentials?|(?:\b|_|require)pass|\bpw|_pw|masterauth"
+    r"|(?:api|access|account|admin|auth|encryption|licen[cs]e|master|private|secret|signing)_?key)"
+)
+
+_PASSWORD, _CREDENTIAL = re.compile(f"{PASSWORD}$"), re.compile(f"{CREDENTIAL}$")
+_DOUBTFUL = re.compile(rf"(?:{PASSWORD}|{CREDENTIAL})_|(?:\b|_)(?:key|auth|cookie|salt)$")
+_ABOUT_SECRET = re.compile(r"_(?:file|path|dir|url|uri|endpoint|id|name|type|method|algorithm|encryption)$")
+
+_NO_VALUE = re.compile(r"(?i)|none|null|nil|true|false|yes|no|on|off|(?:en|dis)abled|[$<{\[|>&*].{0,1}")
+_NUMBERS = re.compile(r"[-+]?\d[-+\d.,]*")
+_PATH = re.compile(r"(?:~|\.{0,2})(?:/[a-z0-9_.-]+)+/?|[\w./-]+\.(?:key|pem|crt|json|txt|jks|p12)")
+_RANDOM = re.compile(r"(?=.{8}).*[A-Za-z]\d+[A-Za-z].*|(?=.{16}).*(?:\d|[a-z][A-Z].*[a-z][A-Z]).*", re.DOTALL)
+
+_LOGIN = re.compile(r"://(?P<user>[^/\s:@]*)(?::(?P<password>[^/\s]+))?@")
+_VALUE = r"""(?:"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>[^']*)'|(?P<bare>%s))"""
+_IN_TEXT = re.compile(
+    r"(?<![\w.-])(?=(?:(?P<flag>--[\w.-]+) +(?!-)|(?P<name>[\w.-]+)(?:=|:?-(?<=\w:-)))"
+    + _VALUE % r"""(?:(?![,;&][\w.-]+=)[^\s"'}])+""" + ")"
+)  # fmt: skip
+_IN_LINE = re.compile(
+    r"""(?m)^[ \t#-]*(?:export +)?["']?(?P<name>[\w.-]+)["']?(?:[ \t]*[=:][ \t]*|[ \t]+(?=\S+[ \t\r]*$))"""
+    + _VALUE % r"[^\s{\[|>&*].*?(?=[ \t]+#|[ \t\r]*$)"
+)  # fmt: skip
+_REFERENCE = re.compile(r"(?<!\$)\$[{(A-Z_]")
+
+SETTINGS_SUFFIXES = (".yaml", ".yml", ".conf", ".cfg", ".cnf", ".ini", ".toml", ".properties", ".json")
+
+
+@lru_cache(maxsize=4_096)
+def is_secret(name: str, value: str) -> bool:
+    """Whether the whole value of an option or a variable is a secret.
+
+    >>> is_secret("PGPASSWORD", "1"), is_secret("apiToken", "abc"), is_secret("cluster_key", "f3a9c1d07b")
+    (True, True, True)
+    >>> is_secret("api_token", "none"), is_secret("token", "256"), is_secret("sort_key", "created_at")
+    (False, False, False)
+    """
+    words = _split_words(name)
+    is_credential = is_password(name) or (_CREDENTIAL.search(words) and not _NUMBERS.fullmatch(value))
+    is_likely = _DOUBTFUL.search(words) and not _ABOUT_SECRET.search(words)
+    if not (is_credential or (is_likely and _RANDOM.fullmatch(value) and not _NUMBERS.fullmatch(value))):
+        return False
+    is_path = _PATH.fullmatch(value) or (value.startswith("/") and os.path.exists(value))
+    return has_value(value) and not is_path
+
+
+def is_password(name: str) -> bool:
+    return bool(_PASSWORD.search(_split_words(name)))
+
+
+def has_value(text: str) -> bool:
+    """False for words such as `none` and `off`, which say that there is no secret."""
+    return not _NO_VALUE.fullmatch(text)
+
+
+def _split_words(name: str) -> str:
+    """Returns a name in snake case, without a final number."""
+    return re.sub(r"(?<=[a-z])(?=[A-Z])|[-.]", "_", name).lower().rstrip("0123456789_")
+
+
+def find_in_variable(name: str, value: str) -> Iterator[tuple[str, str]]:
+    """Yields the name and the value of each secret in an option or a variable. It may be a part, as in a URL."""
+    if is_secret(name, value):
+        yield name, value
+    if "=" in value or "@" in value or "--" in value:
+        yield from find_in_text(value)
+
+
+def find_in_text(text: str) -> Iterator[tuple[str, str]]:
+    """Yields the secrets in a command, a URL or a list of options.
+
+    >>> [*find_in_text("TOKEN=$TOKEN db --requirepass 'a b' -Dssl.password=c postgres://me:d@db")]
+    [('password', 'd'), ('requirepass', 'a b'), ('Dssl.password', 'c')]
+    """
+    for login in _LOGIN.finditer(text):
+        password = login["password"] or (login["user"] if len(login["user"]) >= 20 else "")
+        if password and not _REFERENCE.search(password):
+            yield from (("password", each) for each in dict.fromkeys((unquote(password), password)))
+    yield from _select_secrets(_IN_TEXT, text)
+
+
+def find_in_file(text: str) -> Iterator[tuple[str, str]]:
+    """Yields the secrets in a file with one setting in each line, such as YAML or `.env`."""
+    yield from find_in_text(text := text.removeprefix("\ufeff"))
+    yield from _select_secrets(_IN_LINE, text)
+
+
+def list_assignments(text: str) -> dict[str, str]:
+    """Returns all variables of a `.env` file."""
+    return {each["name"]: _read_value(each) for each in _IN_LINE.finditer(text.removeprefix("\ufeff"))}
+
+
+def _select_secrets(assignment: re.Pattern[str], text: str) -> Iterator[tuple[str, str]]:
+    for each in assignment.finditer(text):
+        name, value = (each["name"] or each["flag"]).lstrip("-"), _read_value(each)
+        if is_secret(name, value) and not _REFERENCE.match(value):
+            yield name, value
+
+
+def _read_value(assignment: re.Match[str]) -> str:
+    if (quoted := assignment["double"]) is not None:
+        return re.sub(r'\\([\\"$])', r"\1", quoted.replace(r"\n", "\n"))
+    return assignment["single"] or assignment["bare"] or ""
+
+
+def is_env_file(path: str | PurePath) -> bool:
+    """
+    >>> [is_env_file(each) for each in ("a/.env", "prod.env", ".env.local", "db.env.prod", "env.py")]
+    [True, True, True, True, False]
+    """
+    return "env" in PurePath(path).name.split(".")[1:]
+
+
+def is_settings_file(path: str | PurePath) -> bool:
+    return is_env_file(path) or PurePath(path).suffix in SETTINGS_SUFFIXES
