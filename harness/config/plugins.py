@@ -30,6 +30,7 @@ from sunder.checkers.verdict import Checker
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import options_of
 from sunder.harness.common.paths import find_copy
+from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.config import modelled, own_files, program_plugins
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.fault_text import SERIES
@@ -583,7 +584,8 @@ def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
             continue
         content = path.read_bytes() if path.stat().st_size <= COPY_BYTES_MAX else None
         is_hidden = any(part.startswith(".") for part in Path(name).parts)  # this includes `..`
-        if content is not None and content in sent and not is_hidden and b"PRIVATE KEY" not in content:
+        is_private = is_hidden or is_env_file(name) or b"PRIVATE KEY" in (content or b"")
+        if content is not None and content in sent and not is_private:
             found[name] = content
         elif path.suffix != ".py" or content in sent:  # other Python files are installed modules
             missing.append(name)

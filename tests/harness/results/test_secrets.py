@@ -90,7 +90,7 @@ def find_leaks(*paths):
     return {file.name: found[0] for file, text in texts if (found := pattern.search(text))}
 
 
-@pytest.mark.slow
+@pytest.mark.nightly
 def test_no_file_or_message_has_a_secret_and_the_run_repeats_when_it_is_given_again(tmp_path):
     shutil.copytree(TESTS / "harness/campaign/tiny_c", tmp_path, dirs_exist_ok=True)
     (tmp_path / "sunder.yaml").write_text(PROJECT)
