@@ -17,10 +17,11 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import budget as shares
-from sunder.harness.campaign import commits, hashes, render, self_test, small_runs
+from sunder.harness.campaign import commits, evidence, hashes, render, self_test, small_runs
 from sunder.harness.campaign.budget import Budget, Deadline, Turn
 from sunder.harness.campaign.cluster.workers import Cluster
 from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.disk_budget import DiskBudget
 from sunder.harness.campaign.entries import Entry, Run, list_entries, list_reports, select
 from sunder.harness.campaign.job import Job, copy_sighting, name_run
 from sunder.harness.campaign.log import Log, NotWritten
@@ -72,6 +73,7 @@ class Campaign:
         self.plan, self.log, self.budget = plan, log, budget
         self.build = Build(planted_bug=plan.planted)
         self.executor = Executor(plan.workers, cluster and cluster.list_workers, self._watch)
+        self.disk = DiskBudget(plan, log)
         self.identity: hashes.Identity
         self.summary: Summary
         self.planner: Planner
@@ -87,6 +89,7 @@ class Campaign:
 
         Raises UsageError if the last one has tested another build.
         """
+        evidence.restore_copies(self.log)
         self._judge_begun_jobs()
         started = self.plan.describe(_now(), secrets.randbelow(SEEDS))
         started = replace(started, self_test=(sabotages := self_test.make_plan(self.plan)))
@@ -126,6 +129,7 @@ class Campaign:
                 for folder in {run.job.run, run.folder}:
                     for attempt in list_attempts(self.plan.folder / folder, since):
                         self._notice(run.job, attempt, "the build of an earlier command")
+        self.disk.begin()
         self._refresh()
 
     def _allow_tracing(self) -> float:
@@ -490,7 +494,8 @@ class Campaign:
         self.budget.list_rows = self.executor.list_rows
         if jobs or any(isinstance(each, small_runs.Shrink) for each in running):
             self.budget.tell("searching" if jobs else "shrinking")
-        if time.monotonic() >= self._refresh_at:
+        has_cleaned = self.disk.watch(each.folder for each in running)
+        if has_cleaned or time.monotonic() >= self._refresh_at:
             self._refresh()
             self._cpu.measure(sum(find_world(each.settings.world).deterministic for each in running))
             if CpuShare not in self._announced and (delay := self._cpu.explain_delay()):
@@ -523,7 +528,9 @@ class Campaign:
             self.log.append(
                 replace(last, state=state, doubt=f"it has ended early: {why}" if why else last.doubt)
             )
-        return self._report()
+        summary = self._report()
+        self.disk.end()
+        return summary
 
     def _report(self) -> Summary:
         before = self.log.records[:]

@@ -57,7 +57,9 @@ def choose_run_for_base(entry: Entry) -> Run | None:
     """
     if not _takes_more_runs(entry):
         return None
-    exact = (run for run in entry.runs if run.job.run and find_world(run.job.settings.world).deterministic)
+    exact = (
+        run for run in entry.runs if run.job.has_folder and find_world(run.job.settings.world).deterministic
+    )
     # A job without a duration was stopped, and may take any time.
     return min((run for run in exact if not run.trace), key=lambda run: run.job.seconds or inf, default=None)
 

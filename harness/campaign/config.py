@@ -8,6 +8,7 @@ import math
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache
 from pathlib import Path
@@ -23,6 +24,7 @@ from sunder.harness.campaign.records import Started
 from sunder.harness.campaign.repository import Repository
 from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
+from sunder.harness.common.options import size_bytes
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.config import configuration
 from sunder.harness.config.loading import choose_system
@@ -37,6 +39,9 @@ JOBS_MAX = 1_000_000
 """The maximum number of jobs in a campaign. More would need too much memory."""
 
 CONFIGURATIONS_MAX = 20_000
+
+DISK = "1GB"
+"""The default budget of the folder `runs`. GitHub keeps 10 GB of caches for a repository, and each night saves one."""
 
 NOTIFY = ("always", "change", "failure")
 """When to post the summary: after every campaign, only if its results have changed, or only if it does not pass."""
@@ -125,6 +130,10 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def shrink_seconds(self) -> float | None:
         """The time limit for shrinking one failure, if the user has chosen one."""
         return positive_seconds("shrink", self.file.shrink) if isinstance(self.file.shrink, str) else None
+
+    @property
+    def disk_bytes(self) -> int:
+        return disk_bytes_of("disk", self.file.disk)
 
     @property
     def traces(self) -> bool:
@@ -233,6 +242,8 @@ class File(_Part, kw_only=True):
     build: Annotated[str, Meta(min_length=1)] | None = None
     """The shell command that builds the database. It runs in the folder of the file."""
     budget: str | int | float | None = None
+    disk: str | int | float = DISK
+    """The disk space that the folder `runs` may take."""
     shrink: str | bool | None = None
     """The time limit for shrinking one failure."""
     workers: Annotated[int, Meta(ge=1)] | None = None
@@ -274,6 +285,7 @@ def decode_header(content: Mapping[str, Any], name: str, source: str) -> File:
         raise refuse_unknown(f"notify in {source}", file.notify, NOTIFY)
     if file.budget is not None:
         budget_of(file.budget)
+    disk_bytes_of("disk", file.disk)
     if isinstance(file.shrink, str):
         positive_seconds("shrink", file.shrink)
     if file.pages is not None and not re.fullmatch(r"https?://\S+", file.pages):
@@ -437,6 +449,18 @@ def seeds_of(value: object, source: str) -> list[int]:
     if abs(seeds.stop - seeds.start) > JOBS_MAX:
         raise UsageError(f"{source} has {value} seeds, but a campaign can run at most {JOBS_MAX} jobs")
     return list(seeds)
+
+
+def disk_bytes_of(name: str, text: str | float) -> int:
+    """Reads a disk budget. Raises UsageError if it has no unit, because `500` would delete nearly all runs.
+
+    >>> disk_bytes_of("disk", "1.5 GB")
+    1500000000
+    """
+    with suppress(ValueError):
+        if re.search("[KMGT]", str(text).upper()):
+            return size_bytes(text)
+    raise UsageError(f"{name} cannot be {text!r}: write a size with its unit, such as 500MB or 2GB")
 
 
 def budget_of(text: str | float) -> float:

@@ -1,13 +1,18 @@
-"""The log of all campaigns in a folder: an SQLite file to which records are only appended. It survives `kill -9`."""
+"""The log of all campaigns in a folder: one small SQLite file with all that the next campaign must know.
+
+A campaign only appends records, so the log survives `kill -9`. At its end, it compacts the log in one transaction.
+"""
 
 from __future__ import annotations
 
 import fcntl
+import glob
 import os
 import sqlite3
 import zlib
-from collections.abc import Callable, Generator, Iterable
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
+from itertools import groupby
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -23,17 +28,24 @@ from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_a
 from sunder.history.stored import without_gc
 from sunder.history.versions import CAMPAIGN_LOG, Stamp
 
-FILE = "log.sqlite"
+FILE, LOCK = "log.sqlite", ".lock"
+
+PACK_RECORDS = 1000
+"""Compaction puts up to this many records into one row, because similar records compress well together."""
 
 SCHEMA = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
+PRAGMA wal_autocheckpoint = 100;
 -- Later campaigns do not read routine records: those of valid jobs that have shown nothing new, and the self-test.
 CREATE TABLE IF NOT EXISTS record (campaign INTEGER NOT NULL, is_routine INTEGER NOT NULL, content BLOB NOT NULL);
 CREATE INDEX IF NOT EXISTS record_of_campaign ON record (is_routine, campaign);
 -- The jobs that have begun, and have no outcome yet.
 CREATE TABLE IF NOT EXISTS begun (run TEXT PRIMARY KEY, job BLOB NOT NULL);
 """
+
+_COPIES = "CREATE TABLE IF NOT EXISTS copy (run TEXT PRIMARY KEY, files BLOB NOT NULL)"
+"""The files of the small runs of open failures (evidence.py). Only a command that writes them adds this table."""
 
 _READ = """
 SELECT content FROM record WHERE rowid IN (
@@ -43,12 +55,17 @@ SELECT content FROM record WHERE rowid IN (
 """
 
 _RECORD, _JOB = msgspec.msgpack.Decoder(AnyRecord), msgspec.msgpack.Decoder(Job)
+_FILES = msgspec.msgpack.Decoder(dict[str, bytes])
 
 R = TypeVar("R", bound=Record)
 
 
 class NotWritten(MachineProblem):
     """The log could not be written. The message says what to do."""
+
+
+class Running(UsageError):
+    """Another campaign is running in the folder."""
 
 
 class NewerLog(UsageError):
@@ -65,18 +82,36 @@ class Log:
         self._connection, self.folder = connection, folder
         with _explaining(folder / FILE), without_gc():
             connection.executescript(SCHEMA)
-            rows = (zlib.decompress(row) for (row,) in connection.execute(_READ))
+            rows = self._read_rows()
             self.records = renames.follow_records([_decode(row, _RECORD, migrate_record) for row in rows])
+            self.find_gone_runs()
         self.campaign = max((each.campaign for each in self.records), default=0)
         """The number of the last campaign, or 0."""
         self._known = set[tuple[object, ...]]()
         self._unwritten = set[str]()
         """The folders of the jobs whose outcomes are only in `records`."""
 
+    def _read_rows(self) -> Iterator[bytes]:
+        for (row,) in self._connection.execute(_READ):
+            content = zlib.decompress(row)
+            yield from map(bytes, msgspec.msgpack.decode(content, type=_Pack).packed or [content])
+
+    def find_gone_runs(self) -> None:
+        """Sets `is_gone` in the outcomes, by looking at their folders."""
+        self.records = _mark_gone(self.records, self.folder)
+
     def find_notes(self) -> Path | None:
-        """Returns the file with the notes of the last campaign."""
+        """Returns the file with the notes of the last campaign.
+
+        If the folder was copied away from its campaign file, that file may be in the working directory.
+        """
         names = [each.notes_file for each in self.select(Started) if each.notes_file.endswith(notes.SUFFIX)]
-        return Path(os.path.normpath(self.folder / names[-1])) if names else None
+        if not names:
+            return None
+        file = Path(os.path.normpath(self.folder / names[-1]))
+        beside = f"{glob.escape(file.name.removesuffix(notes.SUFFIX))}.*"
+        is_copied = not any(file.parent.glob(beside)) and any(Path().glob(beside))
+        return Path(file.name) if is_copied else file
 
     def select(self, kind: type[R]) -> list[R]:
         """Returns the records of one kind from the last campaign."""
@@ -98,6 +133,45 @@ class Log:
             self._connection.execute("INSERT INTO record VALUES (?, ?, ?)", row)
             self._connection.execute("DELETE FROM begun WHERE run = ?", (job and job.folder,))
         self._unwritten -= folders
+        if not is_routine:
+            self._checkpoint("PASSIVE")
+
+    def _checkpoint(self, mode: str) -> None:
+        """Moves the records from SQLite's write-ahead file into FILE, because CI may keep only that, also after a kill."""
+        with suppress(sqlite3.OperationalError):
+            self._connection.execute(f"PRAGMA wal_checkpoint({mode})")
+
+    def compact(self, count_kept: Callable[[Sequence[AnyRecord]], Sequence[int]]) -> None:
+        """Rewrites the file without what later campaigns do not need. `records` stays as it is. Raises NotWritten.
+
+        `count_kept` returns the new `times` of each outcome, or 0 to leave it out. Records keep the version of their form.
+        """
+        with _explaining(self.folder / FILE), without_gc():
+            with self._connection:
+                self._connection.execute("BEGIN IMMEDIATE")  # `sunder fixed` may have appended meanwhile
+                rows = [*self._read_rows()]
+                stored = [_decode(row, _RECORD, migrate_record) for row in rows]
+                records = _mark_gone(renames.follow_records(stored), self.folder)
+                kept = [*_select_rows(rows, stored, count_kept(records) if records else ())]
+                self._connection.execute("DELETE FROM record")
+                self._connection.executemany("INSERT INTO record VALUES (?, 0, ?)", _pack(kept))
+            self._connection.execute("VACUUM")
+        self._checkpoint("TRUNCATE")
+
+    def read_copies(self) -> dict[str, dict[str, bytes]]:
+        """Returns the content of the copied files, by their run and their name."""
+        with _explaining(self.folder / FILE):
+            has_table = self._connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'copy'").fetchall()
+            rows = self._connection.execute("SELECT run, files FROM copy") if has_table else ()
+            return {run: _FILES.decode(zlib.decompress(files)) for run, files in rows}
+
+    def replace_copies(self, copies: Mapping[str, Mapping[str, bytes]]) -> None:
+        """Raises NotWritten."""
+        rows = [(run, zlib.compress(msgspec.msgpack.encode(files))) for run, files in copies.items()]
+        with _explaining(self.folder / FILE), self._connection:
+            self._connection.execute(_COPIES)
+            self._connection.execute("DELETE FROM copy")
+            self._connection.executemany("INSERT INTO copy VALUES (?, ?)", rows)
 
     def begin(self, job: Job) -> None:
         """Remembers a job until its outcome is appended. Raises NotWritten."""
@@ -134,6 +208,46 @@ class Log:
             coverage={kind: drop_zeros(kind, counts) for kind, counts in outcome.coverage.items()},
             functions=outcome.functions and drop_zeros("function", outcome.functions),
         )
+
+
+def _mark_gone(records: Iterable[AnyRecord], folder: Path) -> list[AnyRecord]:
+    def mark(job: Outcome) -> Outcome:
+        is_gone = not os.path.isdir(f"{folder}/{job.run}")
+        return job if job.is_gone == is_gone else replace(job, is_gone=is_gone)
+
+    return [mark(each) if isinstance(each, Outcome) and each.run else each for each in records]
+
+
+class _Pack(msgspec.Struct):
+    """A row has either one record, or several in this field."""
+
+    packed: list[msgspec.Raw] = []
+
+
+def _select_rows(
+    rows: Sequence[bytes], records: Sequence[AnyRecord], counts: Iterable[int]
+) -> Iterator[tuple[int, bytes]]:
+    """Yields the campaign and the content of each record that stays. `counts` has a number for each outcome."""
+    last, left = max((each.campaign for each in records), default=0), iter(counts)
+    for row, record in zip(rows, records, strict=True):
+        if not isinstance(record, Outcome):
+            if record.campaign == last or not isinstance(record, Sabotaged):
+                yield record.campaign, row
+        elif (times := next(left)) == record.times:
+            yield record.campaign, row
+        elif times:
+            yield record.campaign, msgspec.msgpack.encode(msgspec.msgpack.decode(row) | {"times": times})
+
+
+def _pack(rows: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    for campaign, own in groupby(rows, key=lambda each: each[0]):
+        contents = [msgspec.Raw(content) for _, content in own]
+        for at in range(0, len(contents), PACK_RECORDS):
+            yield campaign, zlib.compress(_encode_pack(contents[at : at + PACK_RECORDS]))
+
+
+def _encode_pack(contents: Sequence[msgspec.Raw]) -> bytes:
+    return msgspec.msgpack.encode({"version": CAMPAIGN_LOG.version, "packed": contents})
 
 
 def _encode(value: AnyRecord | Job) -> bytes:
@@ -183,7 +297,7 @@ def lock(folder: Path) -> Generator[None]:
     """Creates the folder of a campaign, and keeps other campaigns out. Raises UsageError if either is impossible."""
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        file = (folder / ".lock").open("wb")
+        file = (folder / LOCK).open("wb")
     except OSError as problem:
         advice = advise_on_access(folder, "choose another folder with --runs")
         raise UsageError(f"cannot write {folder}: {problem.strerror}: {advice}") from None
@@ -191,7 +305,7 @@ def lock(folder: Path) -> Generator[None]:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise UsageError(
+            raise Running(
                 f"another campaign is running in {folder}: wait until it has ended, or choose another folder with --runs"
             ) from None
         yield

@@ -165,7 +165,7 @@ def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tu
     for entry in (
         e for e in entries if e.is_failure and not e.is_inherited and (e.needs or not e.is_excused)
     ):
-        runs = [run for run in _list_candidates(entry) if run.job.run]
+        runs = [run for run in _list_candidates(entry) if run.job.has_folder]
         examples = sum(run.key in turns for run in runs)
         is_explained = entry.needs is not None or any(run.small and run.small.needs for run in runs)
         begun = [

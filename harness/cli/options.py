@@ -11,12 +11,24 @@ from typing import Any
 
 import click
 
+from sunder.harness.common import run_locks
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.common.options import size_bytes
 from sunder.harness.config.project import place
 from sunder.harness.judging import resource_limits
 
-FILE = click.Path(path_type=Path)
+
+class _Path(click.Path):
+    """A path. If it leads into a run folder, no campaign and no `sunder prune` deletes that while the command runs."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        path = super().convert(value, param, ctx)
+        if ctx:
+            ctx.with_resource(run_locks.using(Path(value)))
+        return path
+
+
+FILE = _Path(path_type=Path)
 
 
 _Decorator = Callable[[Callable[..., int]], Callable[..., int]]

@@ -323,6 +323,7 @@ def write_report(
         else [],
         steps=[*steps.values()] if found.verdict is Valid.INVALID else [],
         evidence=evidence,
+        folder=None if file else folder,
         keep=lambda explained: texts.update(
             {run_files.WHY: _join(explained.message, *explanation.write_text(explained))}
         ),

@@ -20,6 +20,7 @@ from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Green, find_green, list_reports
 from sunder.harness.campaign.records import AnyRecord, Reported
 from sunder.harness.campaign.render import exports, junit, page, text, webhook
+from sunder.harness.campaign.render.page import dead_links
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
@@ -93,7 +94,9 @@ def _render_summaries(s: Summary, body: dict[str, Any]) -> dict[str, bytes | str
 
 
 def _render_pages(s: Summary, progress: str = "") -> dict[str, bytes | str]:
-    return dict.fromkeys((page.file_of(s.started.campaign), INDEX), page.render(s, progress))
+    own, exists = page.file_of(s.started.campaign), dead_links.look_in(s.folder)
+    whole = dead_links.remove_dead_links(page.render(s, progress), lambda name: name == own or exists(name))
+    return dict.fromkeys((own, INDEX), whole)
 
 
 def _replace(folder: Path, files: Mapping[str, bytes | str]) -> None:

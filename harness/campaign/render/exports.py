@@ -87,7 +87,7 @@ def _describe_catches(catches: Catches) -> dict[str, Any]:
 def _describe_entry(entry: Entry, s: Summary, address: str, reported: Collection[str]) -> dict[str, Any]:
     """`address` is that of the campaign's folder. Without it, links are relative to this folder."""
     run, trace = entry.example, entry.trace
-    link = run.folder and "/".join(filter(None, (address, run.folder)))
+    link = "/".join(filter(None, (address, run.folder))) if run.job.has_folder else ""
     return {
         "id": entry.id,
         "kind": text.noun(entry),

@@ -296,7 +296,7 @@ def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
         return f"{bugs} --clear", "let it fail campaigns again"
     if not entry.needs_recheck:
         return make_command(entry, s), "repeat the run"
-    if not entry.example.folder or _name_other_build(entry):
+    if not entry.example.job.has_folder or _name_other_build(entry):
         return f"{bugs} --close", "close it"
     revision = entry.last_seen.revision if s.started.builds_commits else None
     before = f" --before {revision}" if revision and revision == commit_of(revision) else ""
@@ -313,7 +313,7 @@ def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
 def make_command(entry: Entry, s: Summary) -> str:
     """Returns the command that repeats the example of an entry."""
     run = entry.example
-    if run.folder and entry.is_failure:
+    if run.job.has_folder and entry.is_failure:
         return next_steps.make_command("replay", s.folder / run.folder, run.job.settings)
     return run_folder.command_of(run.job.settings)
 

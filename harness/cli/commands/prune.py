@@ -6,12 +6,12 @@ from pathlib import Path
 import click
 from rich.filesize import decimal as file_size
 
-from sunder.harness.campaign import old_runs
+from sunder.harness.campaign import config, retention
 from sunder.harness.cli.options import FILE, count_option, option
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.results import run_folder
-from sunder.harness.results.recording import discard_folder
 from sunder.harness.worlds import leftovers
 from sunder.history import plural
 
@@ -19,40 +19,47 @@ from sunder.history import plural
 @click.command()
 @click.argument("runs", type=FILE, default="runs", metavar="[RUNS]")
 @count_option(
-    "--keep", "keep this many of the newest passing runs of each configuration", default=10, least=0
+    "--keep",
+    "keep this many of the newest passing runs of each configuration, or in a campaign of each database, world and workload",
+    default=10,
+    least=0,
 )
+@option("--disk", "delete more, until the folder takes at most this much, such as 500MB", "SIZE")
 @option("--yes removes", "delete the listed folders; without this option, nothing is deleted")
-def prune(runs: Path, keep: int, removes: bool) -> int:
+def prune(runs: Path, keep: int, disk: str | None, removes: bool) -> int:
     """Delete old runs that passed, and failures that are closed.
 
-    Without --yes, it only lists them with their sizes. It keeps the logs of campaigns. It also keeps failures that
-    are not closed, except those of planted bugs. Does not follow symbolic links.
+    Without --yes, it only lists them with their sizes. With --disk, it also deletes further runs of open failures, and
+    older pages. It always keeps the logs of campaigns, the last evidence of each open failure, and failed runs that you
+    have made by hand, except those of planted bugs. Does not follow symbolic links.
 
     \b
         sunder prune
         sunder prune runs/nightly --keep 3 --yes
+        sunder prune --disk 500MB --yes
     """
     if not runs.is_dir():
         raise UsageError(f"there is no directory {runs}: give the directory that contains your runs")
-    folders = total = failed = 0
-    for folder in old_runs.find_deletable(runs, keep):
-        size = old_runs.disk_space(folder)
-        if removes:
-            try:
-                discard_folder(folder)
-            except OSError as problem:
-                failed += 1
-                screen.note(f"skipped {folder}: it could not be deleted: {problem.strerror}")
-                continue
-        folders += 1
-        total += size
-        screen.out(f"{'deleted' if removes else 'would delete'} {folder}  {file_size(size)}")
-    text = f"{plural.count(folders, 'run folder')}, {file_size(total)}"
-    if not folders:
-        screen.out(f"nothing to delete: no configuration has more than {keep} old runs that passed")
-    else:
+    budget_bytes = None if disk is None else config.disk_bytes_of("--disk", disk)
+    cleaned = retention.clean(runs, keep=keep, budget_bytes=budget_bytes, is_dry=not removes)
+    for path, size in cleaned.deleted.items():
+        screen.out(f"{'deleted' if removes else 'would delete'} {shorten_path(path)}  {file_size(size)}")
+    for sentence in cleaned.skipped:
+        screen.note(sentence)
+    for path, reason in cleaned.failed.items():
+        screen.note(f"skipped {shorten_path(path)}: it could not be deleted: {reason}")
+    pages = sum(each.suffix == ".html" for each in cleaned.deleted)
+    text = plural.count(len(cleaned.deleted) - pages, "run folder")
+    text += f" and {plural.count(pages, 'page')}" if pages else ""
+    text += f", {file_size(sum(cleaned.deleted.values()))}"
+    if cleaned.deleted:
         screen.out(f"deleted {text}" if removes else f"would delete {text}: add --yes to do it")
-    return exits.HARNESS_ERROR if failed else exits.VALID
+    elif not (cleaned.skipped or cleaned.failed):
+        screen.out(f"nothing to delete: no configuration has more than {keep} old runs that passed")
+    if budget_bytes is not None and cleaned.used_bytes > budget_bytes:
+        said = retention.explain_excess(runs, cleaned.used_bytes, budget_bytes)
+        screen.note(f"{said}: close fixed bugs, or delete your own failed runs")
+    return exits.HARNESS_ERROR if cleaned.failed else exits.VALID
 
 
 @click.command()

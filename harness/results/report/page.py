@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from sunder.harness.results.figures import describe_figures
 from sunder.harness.results.report import agreement, costs, glossary, progress, sections, why
 from sunder.harness.results.report.charts import life_diagram, metrics, nodes
 from sunder.harness.results.report.facts import DATA, list_details, list_main
+from sunder.harness.results.report.location import locate_page
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import (
     asset,
@@ -65,6 +67,7 @@ def render(
     steps: Sequence[Step] = (),
     evidence: Evidence | None = None,
     keep: Callable[[explanation.Explanation], None] = lambda found: None,
+    folder: Path | None = None,
 ) -> str:
     """Renders the report as one HTML file that needs no other files. The same input always gives the same file.
 
@@ -75,6 +78,7 @@ def render(
         steps: Further commands. In a red report, the first one is the next step.
         evidence: What else may explain a red run.
         keep: Gets the explanation of a red run.
+        folder: The run's folder, if the report is written into it.
     """
     environment, evidence = environment or {}, evidence or Evidence()
     result = replace(result, history=history)  # a saved result has none
@@ -138,6 +142,7 @@ def render(
             None if worst else advice,
             *parts.values(),
             el("p", made, class_="foot"),
+            **locate_page(folder),
         ),
     )
     return document(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 from datetime import timedelta
 from pathlib import Path
@@ -93,3 +94,15 @@ def test_a_page_says_running_only_while_it_is_recent(
     page.clock.set_fixed_time(summary.at + timedelta(minutes=minutes))
     opened(page, file)
     assert page.locator("#verdict .notice").inner_text().startswith("Running.") == is_running
+
+
+def test_the_commands_in_a_copied_folder_name_the_copy(index: Path, page: Page, tmp_path: Path) -> None:
+    copy = Path(shutil.copytree(index.parent, tmp_path / "Bea's downloads" / "runs" / "tiny"))
+    opened(page, copy / "index.html")
+    command = page.locator("#next .command code").first
+    run = Path(shlex.split(command.text_content())[2])
+    assert (run.is_relative_to(copy), (run / "settings.json").is_file()) == (True, True)
+    opened(page, run / "report.html")
+    assert shlex.split(command.text_content())[2] == str(run)
+    opened(page, index.parents[1] / "runs/tiny/index.html")
+    assert command.text_content().startswith("sunder replay runs/tiny/")

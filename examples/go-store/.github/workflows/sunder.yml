@@ -25,14 +25,21 @@ jobs:
       - if: github.event_name == 'pull_request'
         run: sunder campaign --since "origin/$GITHUB_BASE_REF"
 
+      # The large files and the small log have a cache each. The log alone knows all open failures, and the trend.
       - if: github.event_name != 'pull_request'
-        uses: actions/cache/restore@v4   # without the earlier campaigns, every bug looks new
+        uses: actions/cache/restore@v4
         with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}", restore-keys: sunder-}
+      - if: github.event_name != 'pull_request'
+        uses: actions/cache/restore@v4
+        with: {path: runs/*/log.sqlite, key: "log-sunder-${{ github.run_id }}-${{ github.run_attempt }}", restore-keys: log-sunder-}
       - if: github.event_name != 'pull_request'
         timeout-minutes: 340   # leaves time to keep the results
         run: sunder campaign --world lockstep   # change it together with `world` in sunder.yaml
       - if: always() && github.event_name != 'pull_request'
         run: sunder prune --yes
+      - if: always() && github.event_name != 'pull_request'
+        uses: actions/cache/save@v4
+        with: {path: runs/*/log.sqlite, key: "log-sunder-${{ github.run_id }}-${{ github.run_attempt }}"}
       - if: always() && github.event_name != 'pull_request'
         uses: actions/cache/save@v4
         with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}"}

@@ -16,6 +16,7 @@ from sunder.harness.campaign.render.page.bugs import read_witness
 from sunder.harness.campaign.render.page.links import file_of, format_time
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.results.report import glossary, lists
+from sunder.harness.results.report.location import locate_page
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import document, titled_section, top_bar, verdict_section
 
@@ -43,7 +44,7 @@ def render(s: Summary, progress: str = "") -> str:
         "Details": titled_section("Details", "", *details),
     }
     title = f"{s.started.name}, campaign {s.started.campaign}"
-    return _make_page(s.verdict, title, headline.render(s, progress), sections, listed)
+    return _make_page(s.verdict, title, headline.render(s, progress), sections, listed, s.folder)
 
 
 def render_preparing(folder: Path, at: datetime) -> str:
@@ -62,13 +63,18 @@ def render_preparing(folder: Path, at: datetime) -> str:
         el("p", said, class_="notice", data_written=at.isoformat()),
         link and el("p", "The last results are those of ", link, "."),
     )
-    return _make_page(Valid.UNKNOWN, folder.name, verdict, {}, {})
+    return _make_page(Valid.UNKNOWN, folder.name, verdict, {}, {}, folder)
 
 
 def _make_page(
-    verdict: Valid, title: str, head: Markup, sections: Mapping[str, Markup], listed: Mapping[str, lists.List]
+    verdict: Valid,
+    title: str,
+    head: Markup,
+    sections: Mapping[str, Markup],
+    listed: Mapping[str, lists.List],
+    folder: Path,
 ) -> str:
     sections = {**sections, "Terms": glossary.render(head, *sections.values())}
     bar = top_bar(verdict, title, (name for name, each in sections.items() if each))
-    body = join(bar, el("main", head, *sections.values()))
+    body = join(bar, el("main", head, *sections.values(), **locate_page(folder)))
     return document(verdict, title, body, {"lists": listed}, styles=STYLES, scripts=SCRIPTS)

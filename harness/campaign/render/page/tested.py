@@ -150,7 +150,7 @@ def list_jobs(s: Summary) -> lists.List:
             entries[run.job.key].append(entry.id)
 
     def describe(job: Outcome) -> dict[str, Any]:
-        if job.run and job.verdict is Valid.INVALID:
+        if job.has_folder and job.verdict is Valid.INVALID:
             command = next_steps.make_command("replay", s.folder / job.run, job.settings)
         else:
             command = f"{make_run_command(replace(job.settings, seed=None))} --seed {job.settings.seed}"

@@ -2,9 +2,24 @@
 
 const PATH_CHARACTERS_MAX = 60;
 
+const unquote = (word) => word.replace(/'([^']*)'|"([^"]*)"/g, "$1$2");
+const quote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`);
+
+// Returns a command with the paths that the page's folder has now, if that was copied or downloaded out of its project.
+// Within a project of the same name, the paths stay relative, because a container may see that project elsewhere.
+function relocate(command) {
+  const { folder, project } = document.querySelector("main")?.dataset ?? {};
+  if (!folder || location.protocol !== "file:" || location.host) return command;
+  const then = unquote(folder), now = decodeURIComponent(location.pathname).replace(/\/[^/]*$/, "");
+  if (now === then || now.endsWith(`/${project}/${then}`) || /^\/[A-Za-z]:/.test(now)) return command;
+  return command.replace(/(?:'[^']*'|"[^"]*"|[^\s'"])+/g, (word) =>
+    `${unquote(word)}/`.startsWith(`${then}/`) ? quote(now + unquote(word).slice(then.length)) : word,
+  );
+}
+
 for (const command of document.querySelectorAll(".command code")) {
   // Browsers would also wrap after each hyphen of an option.
-  const parts = command.textContent.split(/([^\s,]+,?)/);
+  const parts = relocate(command.textContent).split(/([^\s,]+,?)/);
   const wrap = (word) => node("span", {}, word);
   // Only the style hides the start of a long path. So the button and a selection still copy all of it.
   const clip = (word) => node("span", { class: "long-path", title: word }, node("bdi", { dir: "ltr" }, word));

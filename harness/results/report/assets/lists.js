@@ -34,7 +34,7 @@ function shown(name, value) {
   if (name === "verdict") return node("span", { class: `state tone-${value}` }, `${MARKS[value] ?? "?"} ${value.replace("-", " ")}`);
   if (name === "seconds") return value === undefined ? "" : `${value >= 10 ? Math.round(value).toLocaleString("en") : +value.toFixed(1)} s`;
   if (name === "started") return (value ?? "").replace("T", " ").replace("Z", "");
-  if (name === "command") return node("code", {}, value);
+  if (name === "command") return node("code", {}, relocate(value));
   // Texts between backticks are code.
   return node("span", {}, ...present(value).join(", ").split("`").map((part, i) => (i % 2 ? node("code", {}, part) : part)));
 }

@@ -1,0 +1,38 @@
+"""Looks at the folder `runs` from outside: its size, and the links and commands in its pages."""
+
+from __future__ import annotations
+
+import base64
+import html
+import json
+import re
+import shlex
+import subprocess
+import zlib
+from pathlib import Path
+from urllib.parse import unquote
+
+
+def measure(folder: Path) -> int:
+    return 1024 * int(subprocess.check_output(["du", "-sk", folder]).split()[0])
+
+
+def read_rows(page: Path) -> list[dict]:
+    packed = re.search(r'id="data">([^<]+)', page.read_text())[1]
+    lists = json.loads(zlib.decompress(base64.b64decode(packed)))["lists"]
+    return [row for each in lists.values() for row in each["rows"]]
+
+
+def list_dead_links(campaign: Path) -> list[str]:
+    """Returns the missing files that the pages of a campaign link to, or name in a command. `campaign` is `runs/NAME`."""
+    dead = list[str]()
+    for page in campaign.glob("*.html"):
+        text, rows = page.read_text(), read_rows(page)
+        links = [*map(html.unescape, re.findall(r'href="([^"#:]+)"', text))]
+        links += [each["href"] for each in rows if "href" in each]
+        dead += [f"{page.name}: {each}" for each in links if not (campaign / unquote(each)).is_file()]
+        commands = [*map(html.unescape, re.findall(r"<code>(sunder (?:replay|fixed) [^<]+)", text))]
+        commands += [each["command"] for each in rows if each.get("command", "").startswith("sunder replay")]
+        runs = (campaign.parents[1] / shlex.split(each)[2] for each in commands)
+        dead += [f"{page.name}: {each}" for each in runs if not (each / "settings.json").is_file()]
+    return dead
