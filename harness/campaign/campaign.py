@@ -17,7 +17,15 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import budget as shares
-from sunder.harness.campaign import commits, evidence, hashes, render, self_test, small_runs
+from sunder.harness.campaign import (
+    commits,
+    evidence,
+    hashes,
+    regression_commits,
+    render,
+    self_test,
+    small_runs,
+)
 from sunder.harness.campaign.budget import Budget, Deadline, Turn
 from sunder.harness.campaign.cluster.workers import Cluster
 from sunder.harness.campaign.config import Plan
@@ -30,6 +38,7 @@ from sunder.harness.campaign.records import (
     Hashes,
     Outcome,
     Recheck,
+    Regression,
     Reported,
     SmallRun,
     Started,
@@ -310,8 +319,16 @@ class Campaign:
                 self.plan.base and any(each.trace and each.trace.commit for each in self._refresh().red)
             )
 
+        def compare(checkout: Checkout) -> bool:
+            worse, tell = self._list_uncompared()[0], self.budget.tell
+            self.log.append(
+                regression_commits.compare(worse, self.summary, checkout, self.executor, end.has_passed, tell)
+            )
+            return True
+
         began = time.monotonic()
         self._test_commits(self._list_affordable, step, end)
+        self._test_commits(self._list_uncompared, compare, end)
         self._trace_seconds -= 0 if self.plan.base else time.monotonic() - began
         self._refresh()
 
@@ -399,6 +416,14 @@ class Campaign:
         """
         seconds = inf if self.plan.base else self.budget.end.seconds_left / commits.ATTEMPTS_MIN
         return [e for e in self._list_untraced() if e.example.small or e.example.job.seconds < seconds]
+
+    def _list_uncompared(self) -> list[Regression]:
+        """Returns the figures that are or may be worse, and that can be measured on other commits in the remaining time."""
+        if not (self.plan.traces and self.plan.repository):
+            return []
+        return regression_commits.list_waiting(
+            self.summary, self.plan.repository, self.budget.end.seconds_left
+        )
 
     def _list_traceable(self, verdict: Valid) -> list[Entry]:
         if not (self.plan.traces and (repository := self.plan.repository)):
@@ -505,7 +530,9 @@ class Campaign:
     def _refresh(self) -> Summary:
         began = time.monotonic()
         self.summary = triage(self.plan.folder, self.log.records, self.plan.notes, _now())
-        traces = self._list_untried() or (self._trace_seconds > 0 and self._list_affordable())
+        traces = self._list_untried() or (
+            self._trace_seconds > 0 and (self._list_affordable() or self._list_uncompared())
+        )
         self.has_work = bool(self._list_backlog() or traces)
         render.write_progress(self.plan, self.summary, self.budget.describe())
         ended = time.monotonic()

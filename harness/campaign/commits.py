@@ -12,6 +12,7 @@ import subprocess
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count, islice
 from math import inf
 
@@ -241,7 +242,7 @@ class Tracer:
         for times in (max(PASSES_MIN, attempts_needed(now.likely)), min(2 * now.times, CHECKPOINTS[-1])):
             if (good := self.base or self._find_good_commit(times)) is None:
                 break
-            bad = self._bisect(good, times)
+            bad = bisect(self.checkout, good, self.latest, partial(self._shows, times), self.repeater.is_late)
             between = "..".join(git("rev-parse", "--short", each) for each in (good, bad or self.latest))
             if bad is not None and self._is_guilty(bad):
                 is_of_test = self.checkout.changes_only_checks(bad)  # it may only have revealed an old bug
@@ -253,31 +254,36 @@ class Tracer:
         history = self.checkout.git("rev-list", self.latest, "--first-parent", "--", *self.checkout.paths)
         older = history.split()[1:]
         tried = [*(older[(1 << n) - 1] for n in range(len(older).bit_length())), *older[-1:]]
-        return next((each for each in tried if self._on(each).shows(times) is False), None)
+        return next((each for each in tried if self._shows(times, each) is False), None)
 
-    def _bisect(self, good: str, times: int) -> str | None:
-        """Returns the first commit after `good` that fails, or None if several remain possible."""
-        git, skipped = self.checkout.git, set[str]()
-        bad, goods = self.latest, [good]
-        with suppress(subprocess.CalledProcessError):
-            while not self.repeater.is_late():
-                # Git lists the commits between both, and the one that divides them best comes first.
-                listed = git("rev-list", "--bisect-all", bad, "--not", *goods, "--", *self.checkout.paths)
-                left = [line.split()[0] for line in listed.splitlines()]
-                if len(left) == 1:
-                    # In a shallow clone, it may have no parent, and then the failure may be older.
-                    return left[0] if git("rev-parse", "--verify", f"{left[0]}~1") else None
-                newest = git("rev-list", "-1", bad, "--", *self.checkout.paths)
-                if (commit := next((each for each in left if each not in {newest, *skipped}), None)) is None:
-                    break
-                match self._on(commit).shows(times):
-                    case True:
-                        bad = commit
-                    case False:
-                        goods.append(commit)
-                    case None:
-                        skipped.add(commit)
-        return None
+    def _shows(self, times: int, commit: str) -> bool | None:
+        return self._on(commit).shows(times)
+
+
+def bisect(
+    checkout: Checkout, good: str, bad: str, is_bad: Callable[[str], bool | None], is_late: Callable[[], bool]
+) -> str | None:
+    """Returns the first bad commit after `good`, or None if several remain possible. `is_bad` returns None to skip one."""
+    git, goods, skipped = checkout.git, [good], set[str]()
+    with suppress(subprocess.CalledProcessError):
+        while not is_late():
+            # Git lists the commits between both, and the one that divides them best comes first.
+            listed = git("rev-list", "--bisect-all", bad, "--not", *goods, "--", *checkout.paths)
+            left = [line.split()[0] for line in listed.splitlines()]
+            if len(left) == 1:
+                # In a shallow clone, it may have no parent, and then the failure may be older.
+                return left[0] if git("rev-parse", "--verify", f"{left[0]}~1") else None
+            newest = git("rev-list", "-1", bad, "--", *checkout.paths)
+            if (commit := next((each for each in left if each not in {newest, *skipped}), None)) is None:
+                break
+            match is_bad(commit):
+                case True:
+                    bad = commit
+                case False:
+                    goods.append(commit)
+                case None:
+                    skipped.add(commit)
+    return None
 
 
 def look_for_reasons(

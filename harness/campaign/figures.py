@@ -1,42 +1,81 @@
-"""Sums up what the jobs of a campaign have measured, and says what is clearly worse than in earlier campaigns.
-
-Only jobs of the same configuration are compared. The rounds of a job share the choices of its seed, so each job counts
-once, with its mean. A time is clearly worse if chance does not explain the rise, and if the rise is large enough to
-matter.
-"""
+"""Sums up what the jobs of a campaign have measured, and names the measures that later campaigns are compared by."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from math import log, prod, sqrt
-from statistics import NormalDist, fmean, median
+from collections.abc import Callable, Iterable, Sequence
+from math import ceil
+from statistics import fmean, median
+from typing import NamedTuple
 
 from sunder.checkers.figures.counts import add_counts
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.records import Convergence, Outcome, Reported, Spread, Totals, Worse
+from sunder.harness.campaign.records import Convergence, Outcome, Totals
+from sunder.harness.campaign.significance import Change, make_spread
 from sunder.harness.common.wording import format_seconds
+from sunder.harness.results.figures import format_share
 
-CONVERGENCE, OUTAGE = "convergence", "the outage after {}"
-"""The names of the measures. Each type of fault has an outage of its own."""
+CONVERGENCE, OUTAGE = "convergence", "the outage after "
+STALE_READS, SIBLINGS, HINTS = "stale reads", "siblings", "hint queue"
+"""The names of the measures, as the log has them. The name of an outage ends with its type of fault."""
 
-EARLIER_MAX = 7
-"""A campaign is compared with at most this many earlier ones."""
 
-RISK = 0.01
-"""The accepted probability of falsely reporting slower convergence for an unchanged system.
+class Measure(NamedTuple):
+    """A number that each job measures once, and for which more is worse."""
 
-The same probability is divided among all its types of outage.
-"""
+    title: str
+    sentence: str
+    """Says what its mean is."""
+    format: Callable[[float], str]
+    offset: float
+    """As in significance.py. The log has sums that depend on it, so it must never change."""
+    rise_min: float
+    """A smaller rise of the mean does not matter."""
+    has_steps: bool = False
+    """Whether it is often zero, and else far more. A few jobs then prove nothing, however high their values are."""
 
-FACTOR_MIN, SECONDS_MIN = 1.5, 0.1
-"""A smaller rise of the mean does not matter. Times far below SECONDS_MIN all count as alike."""
+    def has_grown(self, change: Change, factor: float) -> bool:
+        return change.after >= max(factor * change.before, change.before + self.rise_min)
 
-VARIANCE_MIN = 0.01
-"""The smallest variance that is assumed for the logarithms of the times, even if a few jobs agree by chance.
 
-It corresponds to a deviation of about a tenth of each time.
-"""
+def _format_count(mean: float) -> str:
+    return f"{round(mean, 1 if mean < 100 else None):,g}"
+
+
+_MEASURES = {
+    CONVERGENCE: Measure("slower convergence", "convergence takes {} on average", format_seconds, 0.1, 0.03),
+    SIBLINGS: Measure("more siblings", "the most siblings in a job are {} on average", _format_count, 1, 1),
+    STALE_READS: Measure(
+        "more stale reads", "{} of a job's reads are stale on average", format_share, 0.02, 0.01, True
+    ),
+    HINTS: Measure("deeper hint queue", "the hint queue reaches {} on average", _format_count, 10, 5, True),
+}
+
+
+def find_measure(name: str) -> Measure:
+    if name in _MEASURES:
+        return _MEASURES[name]
+    fault = name.removeprefix(OUTAGE)
+    sentence = name.replace("{", "{{").replace("}", "}}") + " takes {} on average"
+    return Measure(f"longer outage after {fault}", sentence, format_seconds, 0.1, 0.1, has_steps=True)
+
+
+def measure_job(job: Outcome) -> dict[str, float]:
+    """Returns the job's value for each measure that it has.
+
+    The rounds of a job share the choices of its seed, so they count once, with their mean. A round without agreement
+    counts with the job's longest time. In an invalid job it does not count, because that failure has its own entry.
+    """
+    slowest = job.convergence[1] if job.convergence and job.verdict is not Valid.INVALID else None
+    rounds = [time for each in job.rounds if (time := slowest if each is None else each) is not None]
+    values = {
+        CONVERGENCE: fmean(rounds) if rounds else None,
+        STALE_READS: job.reads.stale_share if job.reads else None,
+        SIBLINGS: job.siblings.most if job.siblings and job.siblings.most else None,
+        HINTS: job.hints_max,
+        **{OUTAGE + fault: seconds for fault, seconds in job.outages.items()},
+    }
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def sum_up(jobs: Iterable[Outcome]) -> dict[str, Totals]:
@@ -48,124 +87,41 @@ def sum_up(jobs: Iterable[Outcome]) -> dict[str, Totals]:
 
 
 def _sum_up_system(jobs: Sequence[Outcome]) -> Totals:
-    times = defaultdict[str, defaultdict[str, list[float]]](lambda: defaultdict(list))
-    # A round in which the replicas never agreed counts with the longest time that any job measured or waited.
-    slowest = max((job.convergence[1] for job in jobs if job.convergence), default=0)
-    rounds = list[float]()
+    values = defaultdict[str, defaultdict[str, list[float]]](lambda: defaultdict(list))
     for job in jobs:
-        if own := [slowest if each is None else each for each in job.rounds]:
-            rounds += own
-            times[CONVERGENCE][job.configuration].append(fmean(own))
-        for fault, seconds in job.outages.items():
-            times[OUTAGE.format(fault)][job.configuration].append(seconds)
-    never = sum(job.rounds.count(None) for job in jobs)
-    rounds = [each for each in rounds if each] or rounds  # after most heals, no replica lacks anything
+        for name, value in measure_job(job).items():
+            values[name][job.configuration].append(value)
     return Totals(
         passed=sum(job.verdict is Valid.VALID for job in jobs),
         plain=sum(job.is_plain for job in jobs),
         writes=add_counts(job.writes for job in jobs),
         siblings=add_counts(job.siblings for job in jobs),
+        reads=add_counts(job.reads for job in jobs),
+        hints_max=max((job.hints_max for job in jobs if job.hints_max is not None), default=None),
         compared_answers=any(job.compared_answers for job in jobs),
         members=_sum_up_catchups([each for job in jobs for each in job.catchups]),
-        convergence=Convergence(len(rounds), median(rounds), max(rounds), never) if rounds else None,
+        convergence=_sum_up_rounds(jobs),
         outage_seconds=max((each for job in jobs for each in job.outages.values()), default=None),
         spreads={
-            measure: {label: _make_spread(each) for label, each in own.items()}
-            for measure, own in sorted(times.items())
+            name: {label: make_spread(each, find_measure(name).offset) for label, each in own.items()}
+            for name, own in sorted(values.items())
         },
     )
+
+
+def _sum_up_rounds(jobs: Sequence[Outcome]) -> Convergence | None:
+    """A round in which the replicas never agreed counts with the longest time that any job measured or waited."""
+    slowest = max((job.convergence[1] for job in jobs if job.convergence), default=0)
+    rounds = [slowest if each is None else each for job in jobs for each in job.rounds]
+    rounds = sorted(
+        [each for each in rounds if each] or rounds
+    )  # after most heals, no replica lacks anything
+    if not rounds:
+        return None
+    never, p99 = sum(job.rounds.count(None) for job in jobs), rounds[ceil(99 * len(rounds) / 100) - 1]
+    return Convergence(len(rounds), median(rounds), rounds[-1], never, p99)
 
 
 def _sum_up_catchups(catchups: Sequence[float | None]) -> Convergence | None:
     times = [each for each in catchups if each is not None] or [0]
     return Convergence(len(catchups), median(times), max(times), catchups.count(None)) if catchups else None
-
-
-def _make_spread(seconds: Sequence[float]) -> Spread:
-    logs = [log(each + SECONDS_MIN) for each in seconds]
-    mean = fmean(logs)
-    return Spread(len(seconds), fmean(seconds), mean, sum((each - mean) ** 2 for each in logs))
-
-
-def _pool(spreads: Sequence[Spread]) -> Spread:
-    """Returns the spread of all their jobs."""
-    jobs = [each.jobs for each in spreads]
-    mean = fmean([each.log_mean for each in spreads], jobs)
-    squares = sum(each.log_squares + each.jobs * (each.log_mean - mean) ** 2 for each in spreads)
-    return Spread(sum(jobs), fmean([each.seconds for each in spreads], jobs), mean, squares)
-
-
-def list_slower(now: Mapping[str, Totals], earlier: Sequence[Reported]) -> Iterator[Worse]:
-    """Yields the times that are clearly longer than in the `earlier` campaigns, of which the oldest comes first."""
-    for system, figures in now.items():
-        outages = len(figures.spreads.keys() - {CONVERGENCE})
-        for measure, spreads in figures.spreads.items():
-            name = f"{system}: {measure}"
-            before = _find_baseline(earlier, system, measure, name)
-            pairs = [(before[label], each) for label, each in spreads.items() if label in before]
-            risk = RISK if measure == CONVERGENCE else RISK / outages
-            # The longest outage of a job varies in large steps. So a few jobs prove nothing, however much slower they
-            # are.
-            has_jobs = measure == CONVERGENCE or _chance_of_order(pairs) <= risk
-            if has_jobs and (means := _compare(pairs, risk)):
-                subject = f"{measure} in {system}" if len(now) > 1 else measure
-                yield Worse(name, _describe(subject, *means))
-
-
-def _find_baseline(earlier: Sequence[Reported], system: str, measure: str, name: str) -> dict[str, Spread]:
-    """Returns the pooled times of the recent campaigns, by configuration.
-
-    Leaves out campaigns that were themselves reported as slower. If all of them were, uses them all, because the slower
-    time is now the normal one.
-    """
-    measured = [each for each in earlier if measure in each.figures.get(system, Totals()).spreads]
-    recent = measured[-EARLIER_MAX:]
-    usual = [each for each in recent if all(worse.name != name for worse in each.worse)]
-    spreads = defaultdict[str, list[Spread]](list)
-    for report in usual or recent:
-        for label, spread in report.figures[system].spreads[measure].items():
-            spreads[label].append(spread)
-    return {label: _pool(own) for label, own in spreads.items()}
-
-
-def _chance_of_order(pairs: Iterable[tuple[Spread, Spread]]) -> float:
-    """Returns the chance that the new jobs are the slowest of each configuration, if nothing has changed."""
-    return prod(n / (before.jobs + n) for before, now in pairs for n in range(1, now.jobs + 1))
-
-
-def _compare(pairs: Sequence[tuple[Spread, Spread]], risk: float) -> tuple[float, float] | None:
-    """Returns the mean times before and now, if the rise is clear. Each pair has the jobs of one configuration.
-
-    This is a one-sided t-test of the logarithms, in which each configuration has a level of its own (two-way analysis of
-    variance without interaction).
-    """
-    freedom = sum(before.jobs + now.jobs - 1 for before, now in pairs) - 1
-    if freedom < 2:
-        return None
-    weights = [before.jobs * now.jobs / (before.jobs + now.jobs) for before, now in pairs]
-    rises = [now.log_mean - before.log_mean for before, now in pairs]
-    rise = fmean(rises, weights)
-    squares = sum(before.log_squares + now.log_squares for before, now in pairs)
-    squares += sum(weight * (each - rise) ** 2 for weight, each in zip(weights, rises, strict=True))
-    t = rise / sqrt(max(VARIANCE_MIN, squares / freedom) / sum(weights))
-    old, new = (fmean([each.seconds for each in side], weights) for side in zip(*pairs, strict=True))
-    matters = new >= max(FACTOR_MIN * old, old + SECONDS_MIN)
-    return (old, new) if matters and t > 0 and _chance_of_t(t, freedom) <= risk else None
-
-
-def _chance_of_t(t: float, freedom: int) -> float:
-    """Returns the upper tail of Student's t distribution, by Wallace's approximation (1959).
-
-    >>> round(_chance_of_t(4.604, 4), 3), round(_chance_of_t(2.042, 30), 3)
-    (0.005, 0.025)
-    """
-    z = (8 * freedom + 1) / (8 * freedom + 3) * sqrt(freedom * log(1 + t * t / freedom))
-    return NormalDist().cdf(-z)
-
-
-def _describe(subject: str, old: float, new: float) -> str:
-    """
-    >>> _describe("convergence", 0.7, 4.1)
-    'convergence takes 4.1 s on average, up from 700 ms'
-    """
-    return f"{subject} takes {format_seconds(new)} on average, up from {format_seconds(old)}"

@@ -300,11 +300,10 @@ class Closed(Record, frozen=True, kw_only=True):
 
 
 class Spread(msgspec.Struct, frozen=True, array_like=True):
-    """How a time is distributed over the jobs of one configuration (figures.py)."""
+    """How a measure is distributed over the jobs of one configuration (significance.py)."""
 
     jobs: int
-    seconds: float
-    """The mean."""
+    mean: float
     log_mean: float
     log_squares: float
     """The sum of the squared distances from `log_mean`."""
@@ -318,6 +317,8 @@ class Convergence(msgspec.Struct, frozen=True):
     longest_seconds: float
     never: int = 0
     """The number of rounds without agreement."""
+    p99_seconds: float | None = None
+    """The 99th percentile, by the nearest rank. Earlier releases did not record it."""
 
 
 class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -329,6 +330,8 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The number of jobs that count for the rate of a failure."""
     writes: WriteCounts | None = None
     siblings: SiblingCounts | None = None
+    reads: ReadCounts | None = None
+    hints_max: int | None = None
     convergence: Convergence | None = None
     compared_answers: bool = False
     """Whether the convergence times of any job come only from answers."""
@@ -340,11 +343,63 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """By the measure, and then by the label of the configuration."""
 
 
-class Worse(msgspec.Struct, frozen=True):
-    """Something that is clearly worse than in earlier campaigns."""
+class Comparison(Record, frozen=True, kw_only=True):
+    """The result of running the same jobs on several commits, for a regression or a suspicion (regression_commits.py)."""
+
+    regression: str
+    is_confirmed: bool | None = None
+    """Whether the figure is clearly better on a commit of the baseline. None if the jobs could not tell."""
+    commit: Commit | None = None
+    is_of_test: bool = False
+    """Whether this commit has changed only the test, and not the database."""
+    between: str = ""
+    builds: tuple[str, ...] = ()
+    is_complete: bool = True
+    """These three are as in `Trace`."""
+    example: Settings | None = None
+    """The job with the greatest rise between the commits."""
+
+
+class Regression(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The entry for a measure of one system that has become worse (regressions.py)."""
+
+    id: str
+    system: str
+    measure: str
+    since: int
+    """The campaign that has found it."""
+    baseline: tuple[int, ...]
+    """The campaigns with which it is compared."""
+    commits: tuple[str, ...]
+    """The commits of these campaigns at which the search for its cause can start."""
+    configurations: tuple[str, ...]
+    """The labels of those that have become worse."""
+    rise: float
+    """The rise of the mean logarithm when it was found."""
+    before: float
+    after: float
+    """The means of the baseline, and of the latest campaigns."""
+    measured_in: int
+    """The last campaign that has measured it."""
+    example: Settings | None = None
+    """The worst job of that campaign."""
+    comparison: Comparison | None = None
+    status: Literal["new", "still open", "accepted", "recovered", "refuted"] = "new"
+    is_open: bool = True
+    """Whether the next campaign follows it."""
+    owner: str = ""
+    note: str = ""
+    """What people have decided about it, in words."""
+
+    @property
+    def needs_attention(self) -> bool:
+        return self.status in ("new", "still open")
+
+
+class Remark(msgspec.Struct, frozen=True):
+    """What a headline has called worse than before: a regression, or a new reason for unknown jobs."""
 
     name: str
-    """The same in every campaign, such as `dynamo: convergence`."""
     words: str
 
 
@@ -359,7 +414,20 @@ class Reported(Record, frozen=True, kw_only=True):
     failpoints: dict[str, int] = {}
     figures: dict[str, Totals] = {}
     """By the system."""
-    worse: tuple[Worse, ...] = ()
+    worse: tuple[Remark, ...] = ()
+    regressions: tuple[Regression, ...] = ()
 
 
-AnyRecord = Started | Hashes | Outcome | Sighting | Sabotaged | SmallRun | Trace | Recheck | Closed | Reported
+AnyRecord = (
+    Started
+    | Hashes
+    | Outcome
+    | Sighting
+    | Sabotaged
+    | SmallRun
+    | Trace
+    | Comparison
+    | Recheck
+    | Closed
+    | Reported
+)

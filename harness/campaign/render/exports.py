@@ -11,8 +11,8 @@ from sunder.checkers.figures.counts import Fate
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import Entry
-from sunder.harness.campaign.records import Totals
-from sunder.harness.campaign.render import text
+from sunder.harness.campaign.records import Regression, Totals
+from sunder.harness.campaign.render import regressions, text
 from sunder.harness.campaign.triage import Longest, Summary
 from sunder.harness.common.wording import cut
 from sunder.harness.judging import run_files
@@ -50,7 +50,10 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         "not_run": s.not_run,
         "skipped": s.started.skipped | s.started.untested,
         "worse": [each.words for each in s.worse],
-        "bugs": [_describe_entry(each, s, page.rpartition("/")[0], reported) for each in s.entries],
+        "bugs": [
+            *(_describe_entry(each, s, page.rpartition("/")[0], reported) for each in s.entries),
+            *(_describe_regression(each, s, reported) for each in s.regressions),
+        ],
         "gaps": s.gaps,
         "self_test": [_describe_catches(each) for each in s.catches],
         "unfinished": [{"job": each.configuration, "seed": each.settings.seed} for each in s.unfinished],
@@ -63,7 +66,7 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
 
 
 def _describe_totals(totals: Totals) -> dict[str, Any]:
-    names = "writes", "siblings", "convergence", "compared_answers"
+    names = "writes", "siblings", "convergence", "compared_answers", "reads", "hints_max"
     return {name: msgspec.to_builtins(getattr(totals, name)) for name in names}
 
 
@@ -116,6 +119,38 @@ def _describe_entry(entry: Entry, s: Summary, address: str, reported: Collection
     }
 
 
+def _describe_regression(regression: Regression, s: Summary, reported: Collection[str]) -> dict[str, Any]:
+    """Has all keys of an entry, so that one script can file an issue for either."""
+    found = regression.comparison
+    return {
+        "id": regression.id,
+        "kind": regressions.NOUN,
+        "title": regressions.title(regression),
+        "message": regressions.message(regression, s),
+        "about": regressions.describe(regression, s),
+        "verdict": Valid.VALID,
+        "new": regression.status == "new" and regression.id not in reported,
+        "seen": regression.measured_in == s.started.campaign and regression.status != "recovered",
+        "status": regression.status,
+        "accepted": regression.status == "accepted",
+        "owner": regression.owner or None,
+        "since": regressions.find_first(regression, s).at,
+        "commit": found and found.commit,
+        "between": (found and found.between) or None,
+        "builds": regressions.list_builds(regression),
+        "jobs": 0,
+        "also": [],
+        "lines": [],
+        "symptom": False,
+        "command": regressions.make_command(regression),
+        **dict.fromkeys(("conditions", "events", "report", "capsule")),
+        "system": regression.system,
+        "measure": regression.measure,
+        "before": regression.before,
+        "after": regression.after,
+    }
+
+
 def metrics(s: Summary) -> str:
     """Returns the results of a campaign for the textfile collector of Prometheus' node exporter.
 
@@ -163,10 +198,19 @@ def metrics(s: Summary) -> str:
     gauge(
         "convergence_median_seconds", "The median of these times, if there was something to repair.", medians
     )
+    tails = {own: each.p99_seconds or 0 for own, each in times.items()}
+    gauge("convergence_p99_seconds", "Their 99th percentile.", tails)
+    systems = {label(system=system): totals for system, totals in s.figures.items()}
+    stale = {own: each.reads.stale_share for own, each in systems.items() if each.reads}
+    gauge("stale_reads_ratio", "Share of the reads that missed an acknowledged write.", stale)
+    most = {own: each.siblings.most for own, each in systems.items() if each.siblings}
+    gauge("siblings_max", "Most values in one answer.", most)
+    hints = {own: each.hints_max for own, each in systems.items() if each.hints_max is not None}
+    gauge("hints_max", "Most hints that one node kept at a time.", hints)
     gauge(
         "unproved_bugs", "Open failures that were not seen, and are not proved fixed.", {"": len(s.unproved)}
     )
-    gauge("worse", "Figures that are clearly worse than in earlier campaigns.", {"": len(s.worse)})
+    gauge("worse", "Open regressions, and new reasons for unknown jobs.", {"": len(s.worse)})
     gauge("jobs_not_run", "Listed jobs without a verdict.", {"": s.not_run})
     gauge(
         "skipped",

@@ -16,8 +16,8 @@ import msgspec
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.entries import Entry
-from sunder.harness.campaign.records import Outcome
-from sunder.harness.campaign.render import text
+from sunder.harness.campaign.records import Outcome, Regression
+from sunder.harness.campaign.render import regressions, text
 from sunder.harness.campaign.triage import Summary, count_verdicts
 from sunder.history import plural
 from sunder.history.limits import printable
@@ -34,7 +34,7 @@ test suite that contains the number of these test cases."""
 
 
 def xml(s: Summary) -> str:
-    """Returns the XML, with a test case for each entry and each configuration.
+    """Returns the XML, with a test case for each entry, regression and configuration.
 
     Only the entries that fail the campaign fail here. The others are skipped, like a configuration whose jobs did not all pass.
     """
@@ -43,6 +43,7 @@ def xml(s: Summary) -> str:
         jobs[job.configuration].append(job)
     red = {each.id for each in s.red}
     cases = [_entry(each, s, is_red=each.id in red) for each in s.entries]
+    cases += [_regression(each, s) for each in s.regressions]
     cases += map(_configuration, jobs, jobs.values())
     for system, reason in s.started.untested.items():
         cases.append(Case("systems", f"{system} is tested", Valid.HARNESS_ERROR, reason, reason))
@@ -50,7 +51,7 @@ def xml(s: Summary) -> str:
         cases.append(Case("systems", f"{name} is tested", Valid.UNKNOWN, reason, reason))
     if s.not_run:
         cases.append(Case("campaign", "all jobs have run", Valid.UNKNOWN, text.count_jobs(s)))
-    if s.worse:
+    if s.new_reasons:
         cases.append(Case("campaign", "nothing is worse than before", Valid.UNKNOWN, text.state(s)))
     if s.verdict is not Valid.VALID and (s.verdict is not Valid.INVALID or s.started.state != "ended"):
         # A file with only skipped cases would look green.
@@ -62,6 +63,13 @@ def _entry(entry: Entry, s: Summary, *, is_red: bool) -> Case:
     name, verdict = f"{text.title(entry)} ({entry.id})", entry.verdict if is_red else Valid.UNKNOWN
     details = "\n".join((text.describe(entry, s), *text.list_also(entry, s), text.make_command(entry, s)))
     return Case(f"{text.noun(entry)}s", name, verdict, text.message(entry), details)
+
+
+def _regression(regression: Regression, s: Summary) -> Case:
+    name = f"{regressions.title(regression)} ({regression.id})"
+    verdict = Valid.VALID if regression.status in ("recovered", "refuted") else Valid.UNKNOWN
+    details = "\n".join((regressions.describe(regression, s), regressions.make_command(regression)))
+    return Case(f"{regressions.NOUN}s", name, verdict, regressions.message(regression, s), details)
 
 
 def _configuration(label: str, jobs: Sequence[Outcome]) -> Case:

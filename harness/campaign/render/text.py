@@ -15,7 +15,8 @@ from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
-from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Summary
+from sunder.harness.campaign.render import regressions
+from sunder.harness.campaign.triage import NAMED_MAX, NEW_REASON, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import capitalize, cut, format_seconds, join_items
 from sunder.harness.core.logs.log_lines import flatten
@@ -65,9 +66,10 @@ def conclude(s: Summary) -> str:
 
 def list_warnings(s: Summary) -> Iterator[str]:
     """Yields a sentence for each thing that a reader must know, although it does not decide the verdict."""
-    for each in s.worse[:NAMED_MAX]:
-        yield f"{capitalize(shorten(each.words))}."
-    if more := len(s.worse[NAMED_MAX:]):
+    worse = [regressions.headline(each, s) for each in s.open_regressions]
+    worse += [f"{capitalize(NEW_REASON)}: {shorten(each.example.message)}." for each in s.new_reasons]
+    yield from worse[:NAMED_MAX]
+    if more := len(worse[NAMED_MAX:]):
         yield f"{count(more, 'other figure is', 'other figures are')} worse too."
     if s.unproved:
         yield f"{count(len(s.unproved), 'failure is', 'failures are')} open and not proved fixed."
@@ -76,7 +78,7 @@ def list_warnings(s: Summary) -> Iterator[str]:
 
 
 def list_figures(s: Summary) -> Iterator[str]:
-    """Yields a sentence with the lost writes, unresolved siblings and convergence time of each system that has any."""
+    """Yields a sentence with the main figures of each system that has any."""
     for system, totals in s.figures.items():
         found = figures.describe_figures(Figures(writes=totals.writes, siblings=totals.siblings))
         if time := totals.convergence:
@@ -85,6 +87,8 @@ def list_figures(s: Summary) -> Iterator[str]:
             found[figures.CONVERGENCE] = said + (
                 f" ({figures.UNMEASURED})" if totals.compared_answers else ""
             )
+        if totals.reads:
+            found["stale reads"] = figures.describe_reads(totals.reads)
         if found:
             said = "; ".join(f"{name}: {value}" for name, value in found.items())
             yield f"{system}: {said}." if len(s.figures) > 1 else f"{capitalize(said)}."
@@ -329,6 +333,13 @@ def markdown(s: Summary) -> str:
         lines += [f"  * {literal(each)}" for each in list_also(entry, s)]
         lines += [f"  * {code(line)}" for line, _ in list_rare_lines(entry)[:NAMED_MAX]]
         lines += [f"  * {literal(each)}" for each in (entry.trace.builds if entry.trace else ())]
+    for each in s.regressions:
+        lines += [f"* **Regression** {code(each.id)}: {literal(regressions.message(each, s))}."]
+        lines += [f"  {literal(regressions.describe(each, s))}"]
+        lines += [
+            f"  To {purpose}: {code(command)}" for purpose, command in regressions.list_steps(each, s).items()
+        ]
+        lines += [f"  * {literal(line)}" for line in regressions.list_builds(each)]
     if not s.red and (never := list_never(s)):
         lines += ["", f"Never happened in this campaign: {literal('; '.join(never))}."]
     return "\n".join(lines).rstrip() + "\n"

@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from sunder.harness.campaign import config, log, notes, projects, renames
+from sunder.harness.campaign import config, log, notes, projects, regressions, renames
+from sunder.harness.campaign.render import regressions as regression_text
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.cli.options import FILE, option, with_plugins
@@ -27,7 +28,7 @@ from sunder.harness.results.run_folder import read_run
 @option(
     "--known-until", "do not fail campaigns because of these bugs until this day, such as 2027-01-31", "DATE"
 )
-@option("--mute mutes", "never fail campaigns because of these bugs")
+@option("--mute mutes", "never fail campaigns because of these bugs; accept the new level of a regression")
 @option("--close closes", "stop listing these bugs, because they are fixed")
 @option("--clear clears", "forget all decisions about these bugs")
 @option("--runs", "directory for run folders", "DIRECTORY", default="runs")
@@ -43,8 +44,8 @@ def bugs(
 ) -> int:
     """List the bugs of a campaign, and assign, mute or close them.
 
-    It also lists other failed runs, and the reasons why jobs were unknown. Decisions are stored in a small file next to
-    sunder.yaml, which you can commit. For other campaigns, FILE is the campaign file, its folder, or the NAME of
+    It also lists other failed runs, the reasons why jobs were unknown, and regressions. Decisions are stored in a small
+    file next to sunder.yaml, which you can commit. For other campaigns, FILE is the campaign file, its folder, or the NAME of
     `sunder campaign --system NAME`.
 
     \b
@@ -69,6 +70,7 @@ def bugs(
     decided, now = notes.read(notes_file), datetime.now(UTC)
     summary = triage(folder, records, decided, now) if records else None
     entries = {each.id: each for each in summary.entries} if summary else {}
+    listed = [*entries, *(each.id for each in (summary.regressions if summary else ()))]
     if not names:
         flags = {
             "--assign": owner,
@@ -94,8 +96,9 @@ def bugs(
         if (heirs := renames.follow_notes({old: note}, records)).keys() & {*names}:
             decided = heirs | {name: each for name, each in decided.items() if name != old}
     for name in names:
-        if entries and name not in entries and name not in decided:
-            raise refuse_unknown("bug", name, [*entries, *decided])
+        # The id of a regression comes from the log of the machine that has found it, which need not be this one.
+        if listed and name not in (*listed, *decided) and not regressions.ID.fullmatch(name):
+            raise refuse_unknown("bug", name, [*listed, *decided])
         if clears and (until or mutes):
             raise UsageError("--clear forgets what a mute covers: clear first, and then decide again")
         note = (
@@ -117,8 +120,9 @@ def bugs(
 
 
 def list_entries(folder: Path, summary: Summary | None) -> int:
-    """Prints the entries that are not closed."""
-    if summary is None or all(each.is_closed for each in summary.entries):
+    """Prints the entries that are not closed, and the open regressions."""
+    worse = [each for each in summary.regressions if each.is_open] if summary else []
+    if summary is None or (all(each.is_closed for each in summary.entries) and not worse):
         screen.note(f"no bug is open in {folder}")
         return exits.VALID
     for entry in (each for each in summary.entries if not each.is_closed):
@@ -134,6 +138,11 @@ def list_entries(folder: Path, summary: Summary | None) -> int:
             else text.make_command(entry, summary)
         )
         for line in (*said, command + flags):
+            screen.out(f"  {line}")
+    for each in worse:
+        screen.out(f"{each.id}  ({regression_text.NOUN})")
+        said = regression_text.message(each, summary), regression_text.describe(each, summary)
+        for line in (*said, *regression_text.list_builds(each), regression_text.make_command(each)):
             screen.out(f"  {line}")
     return exits.VALID
 

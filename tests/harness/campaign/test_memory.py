@@ -1,6 +1,5 @@
-"""A campaign forgets no failure, and says what is worse than in earlier ones."""
+"""A campaign forgets no failure."""
 
-import random
 from typing import Any
 
 import pytest
@@ -27,7 +26,6 @@ from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import (
     AnyRecord,
     Closed,
-    Convergence,
     Hashes,
     Outcome,
     Recheck,
@@ -196,69 +194,14 @@ def test_only_chance_may_leave_a_job_unknown(reason: Outcome, verdict: str) -> N
     assert summarize(log, notes=mute(log)).verdict == "valid"
 
 
-# Comparisons
-
-
-def measure(seed: int, factor: float = 1, jobs: int = 20, label: str = "a") -> list[AnyRecord]:
-    """Returns jobs whose seeds make them up to four times as slow as others."""
-    draw = random.Random(seed)
-    levels = (factor * 2 ** draw.uniform(-1, 1) for _ in range(jobs))
-    return [
-        green(configuration=label, rounds=tuple(each * draw.expovariate(1) for _ in range(5)))
-        for each in levels
-    ]
-
-
-def test_slower_convergence_is_in_the_headline_but_not_red() -> None:
-    summary = summarize([green(rounds=(0.5, 0.9))] * 4, [green(rounds=(2, 6.2))] * 4, reports=True)
-    assert text.state(summary) == "a found no bug. Convergence takes 4.1 s on average, up from 700 ms."
-    assert summary.verdict == "valid"
-    assert 'sunder_campaign_worse{campaign="a"} 1' in exports.metrics(summary)
-
-
-def test_chance_seldom_looks_slower_and_three_times_as_slow_nearly_always() -> None:
-    def count_alarms(factor: float) -> int:
-        return sum(bool(summarize(measure(n), measure(-n, factor), reports=True).worse) for n in range(1, 41))
-
-    assert (count_alarms(1), count_alarms(0.3), count_alarms(3)) == (0, 0, 40)
-
-
-def test_only_like_jobs_are_compared() -> None:
-    before = [*measure(1), *measure(2, 10, jobs=3, label="b")]
-    after = [*measure(3, jobs=3), *measure(4, 10, label="b"), *measure(5, 50, label="c")]
-    assert not summarize(before, after, reports=True).worse
-
-
-def test_a_round_without_agreement_counts_as_the_slowest() -> None:
-    usual, never = (
-        green(rounds=(1, 1), convergence=(True, 1)),
-        green(rounds=(1, None), convergence=(False, 30)),
-    )
-    summary = summarize([usual] * 4, [never] * 4, reports=True)
-    assert summary.figures["dynamo"].convergence == Convergence(8, 15.5, 30, never=4)
-    assert [each.name for each in summary.worse] == ["dynamo: convergence"]
-
-
-def test_a_slow_build_is_reported_for_a_week_and_is_then_usual() -> None:
-    nights = [measure(0), *(measure(each, 4) for each in range(1, 10))]
-    said = [bool(summarize(*nights[:n], reports=True).worse) for n in range(1, 11)]
-    assert said == [False, *[True] * 7, False, False]
-
-
-def test_a_longer_outage_and_a_new_reason_are_worse() -> None:
-    before = [*[green(outages={"kill": 0.5, "pause": 1})] * 9, unknown("timeout")]
-    after = [*[green(outages={"kill": 3, "pause": 1})] * 9, unknown("timeout"), unknown("", "heal")]
+def test_a_new_reason_is_worse() -> None:
+    before = [*[green()] * 9, unknown("timeout")]
+    after = [*before, unknown("", "heal")]
     assert [each.words for each in summarize(before, after, reports=True).worse] == [
-        "the outage after kill takes 3 s on average, up from 500 ms",
-        "a job stayed unknown for a new reason: heal",
+        "a job stayed unknown for a new reason: heal"
     ]
     assert not summarize(after).worse
     assert not summarize(before, after, reports=True, base="main").worse
-
-
-def test_a_few_jobs_prove_no_longer_outage() -> None:
-    before, after = ([green(outages={"partition": each})] * 4 for each in (0.3, 3))
-    assert not summarize(before, after, reports=True).worse
 
 
 # What did not run

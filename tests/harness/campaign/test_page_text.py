@@ -60,11 +60,12 @@ def test_a_green_campaign_that_is_slower_says_so_and_offers_its_slowest_job() ->
     s = summarize_all(calm(), [*calm(4), green(**measured(5))])
     top = read(find(s, "verdict"))
     assert s.worse and text.state(s) in top
-    assert re.search("Repeat the slowest job.* --seed 6", top)
+    assert re.search("Run a job that shows it.* --seed 6", top)
     assert "Median convergence 4 s after 18 heals with something to repair last campaign 1 s" in read(
         find(s, "figures")
     )
-    assert "clearly slower" in find(s, "trend")
+    assert "worse than before" in find(s, "trend")
+    assert "up from 1.33 s" in read(find(s, "regressions"))
 
 
 def test_the_top_says_that_a_campaign_in_between_has_tested_nothing() -> None:

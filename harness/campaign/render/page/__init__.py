@@ -11,7 +11,15 @@ from datetime import datetime
 from pathlib import Path
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.render.page import bugs, headline, measures, self_test, tested, trend
+from sunder.harness.campaign.render.page import (
+    bugs,
+    headline,
+    measures,
+    regressions,
+    self_test,
+    tested,
+    trend,
+)
 from sunder.harness.campaign.render.page.bugs import read_witness
 from sunder.harness.campaign.render.page.links import file_of, format_time
 from sunder.harness.campaign.triage import Summary
@@ -40,6 +48,7 @@ def render(s: Summary, progress: str = "") -> str:
     sections = {
         "Figures": measures.render(s),
         "Bugs": bugs.render(s),
+        "Regressions": regressions.render(s),
         "Trend": trend.render(s),
         "Details": titled_section("Details", "", *details),
     }

@@ -7,15 +7,13 @@ from collections.abc import Iterator, Sequence
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.entries import Entry
-from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
-from sunder.harness.campaign.records import Outcome
-from sunder.harness.campaign.render import text
+from sunder.harness.campaign.render import regressions, text
 from sunder.harness.campaign.render.page import self_test
 from sunder.harness.campaign.render.page.bugs import link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
+from sunder.harness.campaign.render.page.regressions import link_regression
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
 from sunder.harness.common.wording import capitalize, join_items
-from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, labelled, verdict_section
 from sunder.history.plural import count
@@ -106,7 +104,7 @@ def _compare_with_previous(s: Summary) -> Markup:
     verdict = previous.report.verdict.replace("-", " ")
     was = f"was {verdict}{' too' if previous.report.verdict is s.verdict else ''}"
     was = "was killed" if previous.started.state in NOT_ENDED else was
-    if {each.name for each in s.worse} & {each.name for each in previous.report.worse}:
+    if any(each.status == "still open" for each in s.regressions):
         was += ", and already worse than earlier ones"
     if empty := sum(each.started.campaign > previous.started.campaign for each in s.earlier):
         was += f". {count(empty, 'later campaign')} stopped before any job had ended"
@@ -130,6 +128,9 @@ def _list_changes(s: Summary, previous: Night) -> Iterator[Markup]:
     yield _name_entries("No longer seen", unseen)
     if closed := had - {each.failure.symptom for each in s.entries}:
         yield join(f"{count(len(closed), 'failure was', 'failures were')} closed. ")
+    for status, words in {"new": "Worse", "recovered": "Recovered"}.items():
+        if links := [link_regression(each) for each in s.regressions if each.status == status]:
+            yield join(el("b", f"{words}: "), Markup(join_items(links, NAMED_MAX)), ". ")
 
 
 def _name_entries(words: str, entries: Sequence[Entry]) -> Markup:
@@ -169,13 +170,14 @@ def _advise(s: Summary) -> tuple[Markup, str]:
         if unreached and any(each.is_blind for each in s.catches):
             return say(f"Let power losses reach the data: {unreached}.")
         return say("Let the campaign test more: give it a larger `--budget`, more seeds, or longer jobs.")
-    if slowest := _find_slowest(s):
-        words = (
-            "Repeat the slowest job, and read its report. Only a declared limit makes a slow campaign red."
+    if worse := next(iter(s.open_regressions), None):
+        said = join(
+            "Run a job that shows it: ",
+            link_regression(worse),
+            ". Only a declared limit makes a campaign red.",
         )
-        return say(words, run_folder.command_of(slowest.settings))
-    reasons = (each for each in s.entries if each.is_reason and each.status == "new" and s.worse)
-    if entry := next(iter([*reasons, *s.unproved]), None):
+        return said, regressions.make_command(worse)
+    if entry := next(iter([*s.new_reasons, *s.unproved]), None):
         return handle(entry)
     if any(each.warning for each in s.catches):
         return say(
@@ -184,10 +186,3 @@ def _advise(s: Summary) -> tuple[Markup, str]:
     if s.not_run:
         return say(f"To run the other jobs, {RESUME}.")
     return say("Nothing needs your attention.")
-
-
-def _find_slowest(s: Summary) -> Outcome | None:
-    """Returns the job with the longest of the times that have become worse."""
-    jobs = [(f"{each.system}: {CONVERGENCE}", each.job) for each in s.convergence]
-    jobs += [(f"{each.system}: {OUTAGE.format(each.kind)}", each.job) for each in s.outages]
-    return next((job for name, job in jobs if any(each.name == name for each in s.worse)), None)

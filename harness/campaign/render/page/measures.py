@@ -46,7 +46,7 @@ def render(s: Summary) -> Markup:
 
 
 def _render_system(system: str, s: Summary) -> Iterator[Markup]:
-    worse = [each.name.removeprefix(f"{system}: ") for each in s.worse if each.name.startswith(f"{system}: ")]
+    worse = [each.measure for each in s.open_regressions if each.system == system]
     slowest = min(
         (each for each in s.convergence if each.system == system), key=lambda e: e.kind, default=None
     )
@@ -82,7 +82,7 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
 def _list_tiles(
     figures: Totals, worse: Sequence[str] = (), slowest: Longest | None = None, outage: Longest | None = None
 ) -> Iterator[Tile]:
-    """Yields what a system has measured. `worse` has the measures that are clearly slower than before."""
+    """Yields what a system has measured. `worse` has the measures that have an open regression."""
     counts = read_counts(figures)
     if writes := figures.writes:
         yield _make_tile(LOST, counts[LOST], describe_judged(writes))
@@ -108,7 +108,7 @@ def _list_tiles(
         )
         yield Tile("Slowest member", value, "to catch up with the others", tone)
     if figures.outage_seconds is not None:
-        tone = Valid.UNKNOWN if outage and OUTAGE.format(outage.kind) in worse else None
+        tone = Valid.UNKNOWN if outage and f"{OUTAGE}{outage.kind}" in worse else None
         note = (
             link_job(f"after {outage.kind}", outage.job)
             if outage and outage.seconds

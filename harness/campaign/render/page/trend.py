@@ -6,13 +6,15 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
+from sunder.harness.campaign.figures import CONVERGENCE, HINTS, OUTAGE, STALE_READS
+from sunder.harness.campaign.figures import SIBLINGS as MOST_SIBLINGS
 from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.measures import DOWNTIME, LOST, SIBLINGS, format_longest, read_counts
 from sunder.harness.campaign.render.page.tested import CHART_WIDTH, describe_counts, draw_chart, fold
 from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
 from sunder.harness.common.wording import format_seconds
+from sunder.harness.results.figures import describe_reads, format_share
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar
 from sunder.harness.results.report.markup import Markup, el
@@ -26,8 +28,8 @@ LONG_WIDTH = 1200
 
 MARKS = {Valid.VALID: "", Valid.INVALID: "✕", Valid.UNKNOWN: "?", Valid.HARNESS_ERROR: "!"}
 
-SLOWER = "tone-unknown"
-"""The style of a time that was clearly worse."""
+WORSE = "tone-unknown"
+"""The style of a figure with an open regression."""
 
 STOPPED = {"running": "not ended", "killed": "killed", "interrupted": "interrupted", "failed": "failed"}
 
@@ -55,8 +57,8 @@ def render(s: Summary) -> Markup:
         lead += " A dashed frame marks a campaign that did not reach its end."
     if any(bar.upper is None for each in figures for bar in each.bars):
         lead += " A dash means that nothing was measured."
-    if any(bar.style == SLOWER for each in figures for bar in each.bars):
-        lead += " An amber time was clearly slower than before."
+    if any(bar.style == WORSE for each in figures for bar in each.bars):
+        lead += " An amber bar has an open regression."
     year = None
     if len(nights) > RECENT:
         year = fold(f"The last {len(nights)} campaigns", *_draw_charts(nights, LONG_WIDTH))
@@ -117,8 +119,11 @@ def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
     def mark_worse(measure: str, bars: Iterator[Bar]) -> list[Bar]:
         marked = list[Bar]()
         for night, bar in zip(nights, bars, strict=True):
-            is_worse = any(each.name.startswith(f"{system}: {measure}") for each in night.report.worse)
-            worse = bar._replace(title=f"{bar.title}; clearly slower", style=SLOWER)
+            own = (
+                each for each in night.report.regressions if each.system == system and each.needs_attention
+            )
+            is_worse = any(each.measure.startswith(measure) for each in own)
+            worse = bar._replace(title=f"{bar.title}; worse than before", style=WORSE)
             marked.append(worse if is_worse else bar)
         return marked
 
@@ -126,9 +131,29 @@ def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
         bars = [_read_count(read_counts(each)[title]) for each in figures]
         yield Series(title, "in all jobs", _format_count, bars)
     times = mark_worse(CONVERGENCE, map(_read_convergence, figures))
-    yield Series("Convergence time", "lower part: median; whole bar: longest", format_seconds, times)
-    outages = mark_worse(OUTAGE.format(""), map(_read_outage, figures))
+    yield Series("Convergence time", "lower part: median; whole bar: 99th percentile", format_seconds, times)
+    outages = mark_worse(OUTAGE, map(_read_outage, figures))
     yield Series(DOWNTIME, "the time in which no client was served", format_seconds, outages)
+    stale = mark_worse(STALE_READS, map(_read_staleness, figures))
+    yield Series("Stale reads", "the share that missed an acknowledged write", format_share, stale)
+    siblings = mark_worse(
+        MOST_SIBLINGS, (_read_most(each.siblings.most or None if each.siblings else None) for each in figures)
+    )
+    yield Series("Most siblings", "in one answer", _format_count, siblings)
+    hints = mark_worse(HINTS, (_read_most(each.hints_max) for each in figures))
+    yield Series("Hint queue", "the most hints on one node", _format_count, hints)
+
+
+def _read_most(number: int | None) -> Bar:
+    return _read_count(number)._replace(style="lower")
+
+
+def _read_staleness(figures: Totals) -> Bar:
+    if (reads := figures.reads) is None:
+        return UNMEASURED
+    return Bar(
+        describe_reads(reads), reads.stale_share, reads.stale_share, top=format_share(reads.stale_share)
+    )
 
 
 def _read_count(number: int | None) -> Bar:
@@ -140,9 +165,12 @@ def _read_count(number: int | None) -> Bar:
 def _read_convergence(figures: Totals) -> Bar:
     if (time := figures.convergence) is None:
         return UNMEASURED
-    words = f"median {format_seconds(time.median_seconds)}, longest {format_longest(time)}"
+    tail = "not recorded" if time.p99_seconds is None else format_seconds(time.p99_seconds)
+    words = f"median {format_seconds(time.median_seconds)}, 99th percentile {tail}, longest {format_longest(time)}"
     words += f", no agreement after {count(time.never, 'heal')}" if time.never else ""
-    return Bar(words, time.median_seconds, time.longest_seconds, top=format_longest(time))
+    if time.p99_seconds is None:
+        return Bar(words, time.median_seconds, time.median_seconds)
+    return Bar(words, time.median_seconds, time.p99_seconds, top=tail)
 
 
 def _read_outage(figures: Totals) -> Bar:

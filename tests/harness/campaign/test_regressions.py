@@ -1,0 +1,221 @@
+"""A figure that has become worse is an entry, until it recovers or is accepted. The logs are built in memory."""
+
+import random
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from campaign_scenes import day, green, summarize
+from msgspec.structs import replace
+
+from sunder.checkers.figures.counts import ReadCounts, SiblingCounts
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import Commit, Comparison, Convergence, Reported, Started
+from sunder.harness.campaign.render import exports, junit, page, text
+from sunder.harness.campaign.triage import triage
+from sunder.harness.config.settings import Settings
+
+SIMULATED, REAL = Settings(), Settings(world="docker")
+GUILTY = Commit(id="1a2b3c4", author="Bea", date="2027-01-02", subject="Sync <b>less</b> often")
+
+
+def measure(seed, factor=1.0, jobs=20, label="a"):
+    """Returns jobs whose seeds make them up to four times as slow as others."""
+    draw = random.Random(seed)
+    levels = (factor * 2 ** draw.uniform(-1, 1) for _ in range(jobs))
+    return [
+        green(configuration=label, rounds=tuple(each * draw.expovariate(1) for _ in range(5)))
+        for each in levels
+    ]
+
+
+class Nights:
+    """A log that keeps of each earlier campaign only its beginning and its report."""
+
+    def __init__(self, settings=SIMULATED, builds_commits=False):
+        self.log, self.notes, self.number = [], {}, 0
+        self.settings, self.builds_commits = settings, builds_commits
+
+    def run(self, jobs, answer=None, **started):
+        """`answer` has the fields of the comparison that each suspicion and each open regression gets."""
+        self.number += 1
+        at = day(1) + timedelta(self.number)
+        started = {"configurations": {"a": self.settings}, "revision": f"{self.number:07x}"} | started
+        self.log = [each for each in self.log if isinstance(each, Started | Reported)]
+        self._add(Started(name="a", at=at, first_seed=1, builds_commits=self.builds_commits, **started))
+        self._add(*(replace(job, settings=replace(self.settings, seed=n)) for n, job in enumerate(jobs)))
+        s = triage(Path("runs"), self.log, self.notes, at)
+        if answer:
+            self._add(*(Comparison(regression=e.id, **answer) for e in (*s.suspicions, *s.open_regressions)))
+            s = triage(Path("runs"), self.log, self.notes, at)
+        self._add(s.report)
+        return s
+
+    def follow(self, *factors, **more):
+        """Runs a campaign for each factor, and returns the statuses of its regressions."""
+        summaries = [self.run(measure(self.number, each), **more) for each in factors]
+        return [", ".join(each.status for each in s.regressions) for s in summaries]
+
+    def _add(self, *records):
+        self.log += [replace(each, campaign=self.number) for each in records]
+
+
+# Finding one
+
+
+def test_slower_convergence_is_in_the_headline_but_not_red():
+    summary = summarize([green(rounds=(0.5, 0.9))] * 4, [green(rounds=(2, 6.2))] * 4, reports=True)
+    assert text.state(summary) == "a found no bug. Convergence takes 4.1 s on average, up from 700 ms."
+    assert summary.verdict == "valid"
+    assert 'sunder_campaign_worse{campaign="a"} 1' in exports.metrics(summary)
+
+
+@pytest.mark.parametrize(
+    ("field", "before", "after", "words"),
+    [
+        ("outages", {"kill": 0.5}, {"kill": 3}, "the outage after kill takes 3 s on average, up from 500 ms"),
+        ("hints_max", 20, 90, "the hint queue reaches 90 on average, up from 20"),
+        (
+            "siblings",
+            SiblingCounts(most=2),
+            SiblingCounts(most=6),
+            "the most siblings in a job are 6 on average, up from 2",
+        ),
+        (
+            "reads",
+            ReadCounts(measured=100, stale=2),
+            ReadCounts(measured=100, stale=30),
+            "30 % of a job's reads are stale on average, up from 2 %",
+        ),
+    ],
+)
+def test_each_measure_can_become_worse(field, before, after, words):
+    nights = ([green(**{field: each})] * 9 for each in (before, after))
+    assert [each.words for each in summarize(*nights, reports=True).worse] == [words]
+
+
+def test_chance_seldom_looks_slower_and_three_times_as_slow_nearly_always():
+    def count_alarms(factor):
+        return sum(bool(summarize(measure(n), measure(-n, factor), reports=True).worse) for n in range(1, 41))
+
+    assert (count_alarms(1), count_alarms(0.3), count_alarms(3)) == (0, 0, 40)
+
+
+def test_only_like_jobs_are_compared():
+    before = [*measure(1), *measure(2, 10, jobs=3, label="b")]
+    after = [*measure(3, jobs=3), *measure(4, 10, label="b"), *measure(5, 50, label="c")]
+    labels = dict.fromkeys("abc", SIMULATED)
+    assert not summarize(before, after, reports=True, configurations=labels).worse
+
+
+def test_a_round_without_agreement_counts_as_the_slowest():
+    usual = green(rounds=(1, 1), convergence=(True, 1))
+    never = green(rounds=(1, None), convergence=(False, 30))
+    summary = summarize([usual] * 4, [never] * 4, reports=True)
+    assert summary.figures["dynamo"].convergence == Convergence(8, 15.5, 30, never=4, p99_seconds=30)
+    assert [each.measure for each in summary.regressions] == ["convergence"]
+
+
+def test_a_few_jobs_prove_no_longer_outage():
+    before, after = ([green(outages={"partition": each})] * 4 for each in (0.3, 3))
+    assert not summarize(before, after, reports=True).worse
+
+
+def test_a_rise_that_one_small_campaign_cannot_prove_does_not_join_the_baseline():
+    nights = Nights()
+    said = [bool(nights.run(measure(n, 1 if n < 7 else 2, jobs=5)).worse) for n in range(14)]
+    assert not any(said[:8]) and said[-1]
+
+
+def test_a_pull_request_has_no_regression_and_is_in_no_baseline():
+    nights = Nights()
+    assert [*nights.follow(1), *nights.follow(4, base="main"), *nights.follow(4)] == ["", "", "new"]
+
+
+# False alarms
+
+
+def test_a_busy_machine_for_two_nights_makes_no_entry():
+    assert Nights(REAL).follow(1, 1, 1, 5, 5, 1, 1) == [""] * 7
+
+
+def test_in_real_time_an_unconfirmed_rise_must_last():
+    assert Nights(REAL).follow(1, 1, 1, 5, 5, 5) == [*[""] * 5, "new"]
+
+
+def test_a_checkout_that_has_not_changed_has_no_regression():
+    assert Nights(REAL, builds_commits=True).follow(1, 5, 5, 5, 5, revision="1a2b3c4") == [""] * 5
+
+
+@pytest.mark.parametrize(("answer", "status"), [(None, ""), (False, ""), (True, "new")])
+def test_after_a_change_of_settings_only_an_earlier_commit_can_confirm_a_rise(answer, status):
+    nights = Nights(builds_commits=True)
+    nights.follow(1, 1)
+    nights.settings = Settings(nodes=9)
+    assert nights.follow(5, answer={"is_confirmed": answer}) == [status]
+
+
+def test_the_paths_of_another_runner_are_no_change_of_settings():
+    nights = Nights(Settings(world="lockstep", compose="/runner/1/compose.yaml", runs="/runner/1/runs"))
+    nights.follow(1)
+    nights.settings = Settings(world="lockstep", compose="/runner/2/compose.yaml", runs="/runner/2/runs")
+    assert nights.follow(4) == ["new"]
+
+
+def test_a_rise_that_an_earlier_commit_has_too_is_dropped():
+    at_once, later, refuted = (
+        Nights(builds_commits=True),
+        Nights(builds_commits=True),
+        {"is_confirmed": False},
+    )
+    assert at_once.follow(1, 4, answer=refuted) == ["", ""]
+    assert [*later.follow(1, 4), *later.follow(4, 4, answer=refuted)] == ["", "new", "refuted", ""]
+
+
+# Following it
+
+
+def test_it_stays_open_with_its_baseline_until_it_recovers():
+    nights = Nights()
+    assert nights.follow(1, 1, *[3] * 19) == ["", "", "new", *["still open"] * 18]
+    (first,), (last,) = (nights.log[n].regressions for n in (5, -1))
+    assert (last.id, last.before) == (first.id, pytest.approx(first.before))
+    assert nights.follow(1, 1, 1, 3) == ["recovered", "", "", "new"]
+
+
+def test_a_campaign_without_jobs_or_with_other_settings_does_not_end_it():
+    nights = Nights()
+    nights.follow(1, 4)
+    assert "has measured it since campaign 2" in text.markdown(nights.run([]))
+    nights.settings = Settings(nodes=3)
+    assert nights.follow(*[1] * 8) == ["still open"] * 8
+
+
+def test_a_second_rise_is_a_second_entry():
+    assert Nights().follow(1, 3, 3, 9)[-1] == "still open, new"
+
+
+def test_an_accepted_level_is_the_new_baseline():
+    nights = Nights()
+    nights.follow(1)
+    nights.notes[nights.run(measure(1, 3)).regressions[0].id] = Note(muted=True)
+    assert nights.follow(3, 3, 3, 9) == ["accepted", "", "", "new"]
+
+
+def test_one_that_is_known_until_a_day_comes_back():
+    nights = Nights()
+    nights.follow(1)
+    nights.notes[nights.run(measure(1, 3)).regressions[0].id] = Note(known_until=day(4).date())
+    assert nights.follow(3, 3) == ["accepted", "still open"]
+
+
+def test_all_outputs_name_its_commit_in_later_campaigns_too():
+    nights = Nights(builds_commits=True)
+    nights.follow(1, 3, answer={"is_confirmed": True, "commit": GUILTY})
+    s = nights.run(measure(2, 3))
+    for output in (text.text(s), text.markdown(s), junit.xml(s), page.render(s)):
+        assert "commit 1a2b3c4" in output
+    assert "<b>less" not in page.render(s)
+    assert 'failures="0"' in junit.xml(s)
+    (entry,) = exports.body(s, "", ())["bugs"]
+    assert (entry["kind"], entry["commit"], entry["new"]) == ("regression", GUILTY, False)
