@@ -11,7 +11,7 @@ import os
 import sqlite3
 import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
 from typing import Any, TypeVar
@@ -24,6 +24,7 @@ from sunder.harness.campaign import notes, renames
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.migrations import migrate_job, migrate_record
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
+from sunder.harness.common import run_locks
 from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_access
 from sunder.history.stored import without_gc
 from sunder.history.versions import CAMPAIGN_LOG, Stamp
@@ -48,7 +49,7 @@ _COPIES = "CREATE TABLE IF NOT EXISTS copy (run TEXT PRIMARY KEY, files BLOB NOT
 """The files of the small runs of open failures (evidence.py). Only a command that writes them adds this table."""
 
 _READ = """
-SELECT content FROM record WHERE rowid IN (
+SELECT is_routine, content FROM record WHERE rowid IN (
     SELECT rowid FROM record WHERE is_routine = 0
     UNION ALL SELECT rowid FROM record WHERE is_routine = 1 AND campaign = (SELECT max(campaign) FROM record WHERE is_routine = 0)
 ) ORDER BY rowid
@@ -58,6 +59,9 @@ _RECORD, _JOB = msgspec.msgpack.Decoder(AnyRecord), msgspec.msgpack.Decoder(Job)
 _FILES = msgspec.msgpack.Decoder(dict[str, bytes])
 
 R = TypeVar("R", bound=Record)
+
+_Row = tuple[bool, bytes]
+"""Whether a record is routine, and its content."""
 
 
 class NotWritten(MachineProblem):
@@ -83,7 +87,7 @@ class Log:
         with _explaining(folder / FILE), without_gc():
             connection.executescript(SCHEMA)
             rows = self._read_rows()
-            self.records = renames.follow_records([_decode(row, _RECORD, migrate_record) for row in rows])
+            self.records = renames.follow_records([_decode(row, _RECORD, migrate_record) for _, row in rows])
             self.find_gone_runs()
         self.campaign = max((each.campaign for each in self.records), default=0)
         """The number of the last campaign, or 0."""
@@ -91,10 +95,11 @@ class Log:
         self._unwritten = set[str]()
         """The folders of the jobs whose outcomes are only in `records`."""
 
-    def _read_rows(self) -> Iterator[bytes]:
-        for (row,) in self._connection.execute(_READ):
+    def _read_rows(self) -> Iterator[_Row]:
+        for is_routine, row in self._connection.execute(_READ):
             content = zlib.decompress(row)
-            yield from map(bytes, msgspec.msgpack.decode(content, type=_Pack).packed or [content])
+            for each in msgspec.msgpack.decode(content, type=_Pack).packed or [content]:
+                yield is_routine, bytes(each)
 
     def find_gone_runs(self) -> None:
         """Sets `is_gone` in the outcomes, by looking at their folders."""
@@ -150,11 +155,11 @@ class Log:
             with self._connection:
                 self._connection.execute("BEGIN IMMEDIATE")  # `sunder fixed` may have appended meanwhile
                 rows = [*self._read_rows()]
-                stored = [_decode(row, _RECORD, migrate_record) for row in rows]
+                stored = [_decode(row, _RECORD, migrate_record) for _, row in rows]
                 records = _mark_gone(renames.follow_records(stored), self.folder)
                 kept = [*_select_rows(rows, stored, count_kept(records) if records else ())]
                 self._connection.execute("DELETE FROM record")
-                self._connection.executemany("INSERT INTO record VALUES (?, 0, ?)", _pack(kept))
+                self._connection.executemany("INSERT INTO record VALUES (?, ?, ?)", _pack(kept))
             self._connection.execute("VACUUM")
         self._checkpoint("TRUNCATE")
 
@@ -225,25 +230,26 @@ class _Pack(msgspec.Struct):
 
 
 def _select_rows(
-    rows: Sequence[bytes], records: Sequence[AnyRecord], counts: Iterable[int]
-) -> Iterator[tuple[int, bytes]]:
-    """Yields the campaign and the content of each record that stays. `counts` has a number for each outcome."""
+    rows: Sequence[_Row], records: Sequence[AnyRecord], counts: Iterable[int]
+) -> Iterator[tuple[int, bool, bytes]]:
+    """Yields the campaign and the row of each record that stays. `counts` has a number for each outcome."""
     last, left = max((each.campaign for each in records), default=0), iter(counts)
-    for row, record in zip(rows, records, strict=True):
+    for (is_routine, row), record in zip(rows, records, strict=True):
         if not isinstance(record, Outcome):
             if record.campaign == last or not isinstance(record, Sabotaged):
-                yield record.campaign, row
+                yield record.campaign, is_routine, row
         elif (times := next(left)) == record.times:
-            yield record.campaign, row
+            yield record.campaign, is_routine, row
         elif times:
-            yield record.campaign, msgspec.msgpack.encode(msgspec.msgpack.decode(row) | {"times": times})
+            counted = msgspec.msgpack.decode(row) | {"times": times}
+            yield record.campaign, is_routine, msgspec.msgpack.encode(counted)
 
 
-def _pack(rows: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-    for campaign, own in groupby(rows, key=lambda each: each[0]):
-        contents = [msgspec.Raw(content) for _, content in own]
+def _pack(rows: Iterable[tuple[int, bool, bytes]]) -> Iterator[tuple[int, bool, bytes]]:
+    for columns, own in groupby(rows, key=lambda each: each[:2]):
+        contents = [msgspec.Raw(content) for *_, content in own]
         for at in range(0, len(contents), PACK_RECORDS):
-            yield campaign, zlib.compress(_encode_pack(contents[at : at + PACK_RECORDS]))
+            yield *columns, zlib.compress(_encode_pack(contents[at : at + PACK_RECORDS]))
 
 
 def _encode_pack(contents: Sequence[msgspec.Raw]) -> bytes:
@@ -293,19 +299,25 @@ def open_log(folder: Path) -> Generator[Log]:
 
 
 @contextmanager
-def lock(folder: Path) -> Generator[None]:
-    """Creates the folder of a campaign, and keeps other campaigns out. Raises UsageError if either is impossible."""
+def lock(folder: Path, *, is_brief: bool = False) -> Generator[None]:
+    """Creates the folder of a campaign, and keeps other campaigns out. Raises UsageError if either is impossible.
+
+    If the holder `is_brief`, as when it deletes old runs, the others wait for it. They queue on the folder itself.
+    """
     try:
         folder.mkdir(parents=True, exist_ok=True)
         file = (folder / LOCK).open("wb")
     except OSError as problem:
         advice = advise_on_access(folder, "choose another folder with --runs")
         raise UsageError(f"cannot write {folder}: {problem.strerror}: {advice}") from None
-    with file:
+    with ExitStack() as turn, file:
+        turn.enter_context(run_locks.waiting_for(folder))
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise Running(
                 f"another campaign is running in {folder}: wait until it has ended, or choose another folder with --runs"
             ) from None
+        if not is_brief:
+            turn.close()
         yield

@@ -3,20 +3,21 @@
 Runs go in the order of their `Worth`, and then the oldest first. These never go:
 
 - the last evidence of an open failure (evidence.py), the logs, and the page of each folder's last campaign
-- a failed run that is in no log, such as one that the user has made by hand
+- a failed run that no campaign has made, and a run with a failure that its campaign has not recorded yet
 - a run that a command is using or writing, and anything in the folder of another running campaign
 - whatever sunder has not named or cannot read, and whatever is behind a link
+- a run that the user has moved, has linked to, or has put a file into (run_tree.py)
 
 A campaign deletes only within the folders of campaigns. Other runs count for its budget, but only `prune` deletes them.
 """
 
 from __future__ import annotations
 
-import os
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple
@@ -24,9 +25,9 @@ from typing import NamedTuple
 from rich.filesize import decimal as file_size
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import compaction, evidence, log, notes
+from sunder.harness.campaign import compaction, evidence, log, notes, run_tree, self_test
 from sunder.harness.campaign.config import label
-from sunder.harness.campaign.entries import select
+from sunder.harness.campaign.entries import list_reports, select
 from sunder.harness.campaign.job import name_run
 from sunder.harness.campaign.records import Outcome, Sabotaged, Started
 from sunder.harness.campaign.render.page import dead_links, file_of
@@ -35,18 +36,18 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
+from sunder.harness.judging.failure import list_failures
+from sunder.harness.reproduce.other_failures import list_attempts
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import discard_folder
-from sunder.harness.results.report.lists import INDEX
-
-BLOCK_BYTES = 512
-"""The size of the blocks that `st_blocks` counts. It is the same on every file system."""
 
 JOB_DEPTH = 3
 """A job's folder is this far below `runs`: the campaign, the title, the run."""
 
 
 class Worth(IntEnum):
+    NOTHING = -1
+    """The remains of a run that a killed command was deleting."""
     PASSED = 0
     """A run that has shown no failure, or only one that was planted on purpose by the self-test."""
     CLOSED = 1
@@ -100,51 +101,55 @@ def clean(
     `own` is the campaign that calls this. Without one, the logs of all campaigns are compacted too.
     """
     root, here = root.resolve(), own and own.log.folder.resolve()
-    runs, folders = _walk(root, JOB_DEPTH if own else None)
-    if here and here not in folders:  # the user has made it a link
-        runs, folders = runs + _walk(here, JOB_DEPTH - 1)[0], [*folders, here]
-    sizes = {each: disk_space(each) for each in runs}
-    cleaned = Cleaned(sum(sizes.values()) + _measure_rest(root, runs, folders))
+    roots = [root, here] if here and here.parent != root else [root]  # the user may have made it a link
+    tree = run_tree.read_tree(roots, JOB_DEPTH if own else None)
+    sizes = {each: run_tree.measure(each) for each in (*tree.runs, *tree.remains)}
+    around = {root, *(each.parent for each in sizes)}
+    rest = sum(run_tree.measure_files(each) for each in tree.campaigns if each != root.parent)
+    cleaned = Cleaned(sum(sizes.values()) + rest + run_tree.count_bytes(around.difference(tree.campaigns)))
     if own and budget_bytes is not None and cleaned.used_bytes <= budget_bytes:
         return cleaned
     with ExitStack() as stack:
-        campaigns = {f: own if f == here else _open(f, stack, cleaned) for f in folders}
+        campaigns = {f: own if f == here else _open(f, stack, cleaned) for f in tree.campaigns}
         opened = {folder: each for folder, each in campaigns.items() if each}
         if not (own or is_dry):
             cleaned.used_bytes -= sum(map(compact, opened.values()))
-        items = [item for folder, each in opened.items() for item in _list_items(folder, each, runs, root)]
-        by_hand = () if own else (each for each in runs if each.parent.parent not in campaigns)
+        items = [item for f, each in opened.items() for item in _list_items(f, each, tree.runs, root)]
+        by_hand = () if own else (each for each in tree.runs if each.parent.parent not in campaigns)
         items += filter(None, (_judge_unlogged(each, is_job=False) for each in by_hand))
-        surplus = _find_surplus(items, keep)
-        for item in sorted(items, key=lambda each: (each not in surplus, *each[:3])):
+        items = [each for each in items if each.path not in tree.linked]
+        remains = [Item(Worth.NOTHING, each.name, each) for each in tree.remains]
+        surplus = {*remains, *_find_surplus(items, keep)}
+        for item in sorted((*remains, *items), key=lambda each: (each not in surplus, *each[:3])):
             if item in surplus or (budget_bytes is not None and cleaned.used_bytes > budget_bytes):
-                _delete(item.path, sizes.get(item.path) or disk_space(item.path), cleaned, is_dry=is_dry)
-        for folder, each in () if is_dry else opened.items():
+                _delete(item, sizes.get(item.path) or run_tree.measure(item.path), cleaned, is_dry=is_dry)
+        for each in opened.values():
             each.log.find_gone_runs()
+        for folder in () if is_dry else {*opened, *{*tree.with_pages}.difference(campaigns)}:
             dead_links.mend_pages(folder)
     return cleaned
 
 
 def compact(campaign: OpenCampaign) -> int:
     """Leaves in the log only what later campaigns need. Returns the bytes that this has freed."""
-    opened, before = campaign.log, _measure_log(campaign.log.folder)
+    opened, before = campaign.log, run_tree.measure_files(campaign.log.folder)
     with suppress(log.NotWritten):  # the log stays as it is
         evidence.save_copies(opened, evidence.list_all_entries(opened.records, campaign.notes))
         opened.compact(lambda records: compaction.count_kept(records, campaign.notes))
-    return before - _measure_log(opened.folder)
+    return before - run_tree.measure_files(opened.folder)
 
 
 def explain_excess(root: Path, used_bytes: int, budget_bytes: int) -> str:
     return (
         f"{shorten_path(root)} takes {file_size(used_bytes)}, more than its budget of {file_size(budget_bytes)}. "
-        "sunder keeps the last evidence of each open failure, the logs, runs in use, and runs that you have made by hand"
+        "sunder keeps the last evidence of each open failure, the logs, runs in use, and your own runs and files"
     )
 
 
 def _open(folder: Path, stack: ExitStack, cleaned: Cleaned) -> OpenCampaign | None:
     """Returns None if the campaign is running, or if its log or its notes cannot be read."""
     try:
-        stack.enter_context(log.lock(folder))
+        stack.enter_context(log.lock(folder, is_brief=True))
         opened = stack.enter_context(log.open_log(folder))
         return OpenCampaign(opened, notes.read(file) if (file := opened.find_notes()) else {})
     except log.Running:
@@ -165,25 +170,48 @@ def _list_items(folder: Path, campaign: OpenCampaign, runs: Iterable[Path], root
     kept = evidence.find_evidence(entries)
     kept |= {name_run(str(each)) for each in (*campaign.busy, *(j.folder for j in campaign.log.list_begun()))}
     kept |= {run for run, each in jobs.items() if isinstance(each, Sabotaged) and not each.has_ended}
+    known = {failure.symptom for each in records if isinstance(each, Outcome) for failure, _ in each.failures}
+    began = {each.campaign: each.at for each in select(records, Started)}
+    spans = [(_stamp(began[each.campaign]), _stamp(each.at)) for each in list_reports(records)]
     for path in (each for each in runs if each.parent.parent == folder and name_run(str(each)) not in kept):
-        if (job := jobs.get(name_run(str(path)))) is None:
-            yield from filter(None, [_judge_unlogged(path, is_job=True)])
+        job, time = jobs.get(name_run(str(path))), path.name.partition("-")[0]
+        attempts = list_attempts(path, max(began.values(), default=datetime.now(UTC)))
+        if not all(_read_symptoms(each) <= known for each in attempts):
+            continue  # the next campaign will record what another command has found
+        if job is None:
+            if item := _judge_unlogged(path, is_job=True):
+                yield item
+            elif any(start <= time <= end for start, end in spans) and set() < _read_symptoms(path) <= known:
+                yield Item(Worth.SPARE, path.name, path)  # an older cache has brought a deleted job back
         elif isinstance(job, Sabotaged) or not job.failures:
             yield _make_item(Worth.PASSED, path, job.settings)
         else:
             is_closed = job.run in closed or job.settings.planted_bug
             yield _make_item(Worth.CLOSED if is_closed else Worth.SPARE, path, job.settings)
-    for number, started in {each.campaign: each for each in select(records, Started)}.items():
+    for number, at in began.items():
         page = folder / file_of(number)
         if number < campaign.log.campaign and root in page.parents and dead_links.is_page(page):
-            yield Item(Worth.SPARE, f"{started.at:%Y%m%dT%H%M%SZ}", page)
+            yield Item(Worth.SPARE, _stamp(at), page)
+
+
+def _stamp(at: datetime) -> str:
+    return f"{at:%Y%m%dT%H%M%SZ}"
+
+
+def _read_symptoms(path: Path) -> set[str]:
+    with suppress(UsageError):
+        if (run := run_folder.read_run(path)).result and run.result.verdict is Valid.INVALID:
+            return {each.symptom for each in list_failures(run.settings.system, run.result.checks)}
+    return set()
 
 
 def _judge_unlogged(path: Path, *, is_job: bool) -> Item | None:
     """Reads a run that no log has. Returns None if it must stay. The log forgets jobs without a failure first."""
     with suppress(UsageError):
         run = run_folder.read_run(path)
-        if run.result and (path / run_files.REPORT).is_file():  # otherwise, it is still being written
+        is_moved = not path.parent.name.startswith((run.settings.title, self_test.FOLDER))
+        # Without a report, it is still being written.
+        if run.result and (path / run_files.REPORT).is_file() and not is_moved:
             verdict = run.result.verdict
             if verdict is Valid.VALID or (is_job and (verdict is Valid.UNKNOWN or run.settings.sabotage)):
                 return _make_item(Worth.PASSED, path, run.settings, is_job=is_job)
@@ -207,63 +235,24 @@ def _find_surplus(items: Iterable[Item], keep: int | None) -> set[Item]:
     return surplus
 
 
-def _delete(path: Path, size: int, cleaned: Cleaned, *, is_dry: bool) -> None:
+def _delete(item: Item, size: int, cleaned: Cleaned, *, is_dry: bool) -> None:
+    path = item.path
     try:
         if path.is_dir():
             with run_locks.claiming(path) as is_free:
-                if not is_free:
-                    cleaned.skipped.append(f"skipped {shorten_path(path)}: another command is using it")
+                file = None if item.worth is Worth.NOTHING else run_tree.find_own_file(path)
+                if file or not is_free:
+                    why = f"it has your {file.relative_to(path)}" if file else "another command is using it"
+                    cleaned.skipped.append(f"skipped {shorten_path(path)}: {why}")
                     return
                 if not is_dry:
                     discard_folder(path)
         elif not is_dry:
             path.unlink()
+        cleaned.deleted[path] = size
+    except FileNotFoundError:  # another command was faster
+        pass
     except OSError as problem:
         cleaned.failed[path] = problem.strerror or str(problem)
         return
-    cleaned.deleted[path] = size
     cleaned.used_bytes -= size
-
-
-# Measuring
-
-
-def _walk(root: Path, depth_max: int | None) -> tuple[list[Path], list[Path]]:
-    """Returns the runs below a directory, and the folders of the campaigns in it or with these runs. Follows no links."""
-    runs, campaigns = list[Path](), list[Path]()
-    for directory, folders, files in os.walk(root):
-        here = Path(directory)
-        inner = [here / each for each in folders if not (each.startswith(".") or (here / each).is_symlink())]
-        runs += [each for each in inner if run_locks.RUN_NAME.fullmatch(each.name)]
-        is_last = len(here.relative_to(root).parts) + 1 == depth_max
-        folders[:] = [each.name for each in inner if not (is_last or run_locks.RUN_NAME.fullmatch(each.name))]
-        campaigns += [here] if log.LOCK in files or INDEX in files else []
-    found = dict.fromkeys((*campaigns, *(each.parent.parent for each in runs)))
-    return runs, [
-        each for each in found if (each / log.FILE).is_file() and not (each / log.FILE).is_symlink()
-    ]
-
-
-def _measure_rest(root: Path, runs: Iterable[Path], campaigns: Iterable[Path]) -> int:
-    """Returns the disk space of the logs, pages and summaries, and of the directories around the runs."""
-    inside = [each for each in campaigns if each.is_relative_to(root)]
-    files = (path for each in inside for path in each.iterdir() if not path.is_dir())
-    return _count_bytes({root, *inside, *files, *(each.parent for each in runs)})
-
-
-def _measure_log(folder: Path) -> int:
-    return _count_bytes(folder.glob(f"{log.FILE}*"))
-
-
-def disk_space(path: Path) -> int:
-    """Returns the disk space of a file or folder in bytes. Does not follow links."""
-    inner = (Path(parent, name) for parent, folders, files in os.walk(path) for name in (*folders, *files))
-    return _count_bytes((path, *inner))
-
-
-def _count_bytes(paths: Iterable[Path]) -> int:
-    blocks = 0
-    for path in paths:
-        with suppress(OSError):  # a running job has just replaced it
-            blocks += path.lstat().st_blocks
-    return BLOCK_BYTES * blocks

@@ -35,6 +35,15 @@ def claiming(folder: Path) -> Generator[bool]:
 
 
 @contextmanager
+def waiting_for(folder: Path) -> Generator[None]:
+    """Waits until no other command is in such a block for this folder, if its file system has locks."""
+    with ExitStack() as stack:
+        with suppress(OSError):
+            fcntl.flock(stack.enter_context(_open(folder.resolve())), fcntl.LOCK_EX)
+        yield
+
+
+@contextmanager
 def _open(folder: Path) -> Generator[int]:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     try:

@@ -39,6 +39,13 @@ CLIENT = "client"
 """The folder with copies of the user's client, its plugins, its compose file and its small files for the nodes.
 Their names end with .txt, so that no program runs them by mistake."""
 
+NAMES = frozenset(
+    {HISTORY, SCHEDULE, RESULTS, SETTINGS, ENVIRONMENT, REPORT, FAULTS, CAPTURE, CHANGES, UNUSUAL, NEEDS}
+    | {STACKS, WHY, LOG, DEBUG, KEPT, COLLECTED, NODES, CLIENT}
+    | {"attempts", "attempts.jsonl", "bug.sunder", "clients.log", "metrics.jsonl", "test_bug.py"}
+)
+"""What sunder usually writes into a run folder. It takes other files for the user's, and then never deletes that run."""
+
 LATEST = "latest"
 
 

@@ -25,6 +25,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.run_locks import RUN_NAME
 from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import make_test
@@ -48,6 +49,9 @@ from sunder.history.limits import printable
 from sunder.history.op import OWN_SYSTEMS
 from sunder.history.stream import has_operations
 from sunder.nemeses import schedule as schedules
+
+DISCARDED = ".deleted-"
+"""Begins the name of a run folder while it is being deleted."""
 
 NO_STACK = "Runs {} do not repeat exactly, so they have no stack."
 IN_SIMULATOR = "If `sunder replay RUN --world sim` finds the failure, explain that run."
@@ -134,6 +138,9 @@ class Recording:
             more[run_files.CHANGES] = capture.compress(recorded.changes)
         for verdict in result.checks:
             more |= find_checker(verdict.checker).list_files(verdict)
+        names = {Path(each).parts[0] for each in more} | {each.name for each in self.folder.glob("[!.]*")}
+        if names := names - run_files.NAMES:
+            self.environment[run_folder.MORE_FILES] = sorted(names)
         self.conclude(result, more)
         if not recorded.is_cut:  # a comment after half a block would damage the file
             with contextlib.suppress(OSError):
@@ -267,7 +274,7 @@ def correct_reports(folder: Path, former: Sequence[str]) -> None:
 
 
 def discard_folder(folder: Path) -> None:
-    """Removes a run folder.
+    """Removes a run folder. It is renamed first, so that a killed command leaves no half run.
 
     If `runs/latest` was a link to this folder, changes it to the newest other run with the same name. If there is no
     other run, removes the link.
@@ -275,13 +282,15 @@ def discard_folder(folder: Path) -> None:
     runs = folder.parent.parent
     latest = runs / run_files.LATEST
     pointed = latest.is_symlink() and latest.resolve() == folder.resolve()
-    shutil.rmtree(folder)
+    remains = folder.rename(folder.with_name(DISCARDED + folder.name.removeprefix(DISCARDED)))
     if pointed:
-        rest = sorted(folder.parent.iterdir())
+        rest = sorted(each for each in folder.parent.iterdir() if RUN_NAME.fullmatch(each.name))
         if rest:
             point_latest(runs, rest[-1])
         else:
             latest.unlink()
+    with contextlib.suppress(FileNotFoundError):  # another command is deleting the remains too
+        shutil.rmtree(remains)
     with contextlib.suppress(OSError):
         folder.parent.rmdir()
 

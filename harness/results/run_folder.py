@@ -33,6 +33,9 @@ T = TypeVar("T")
 FAILURE = "failure"
 """The key in a run's environment for the failure that the run stands for. Campaigns and shrinking write it."""
 
+MORE_FILES = "more_files"
+"""The key in a run's environment for what it has written besides `run_files.NAMES`, such as the files of a checker."""
+
 
 class SavedRun(msgspec.Struct, frozen=True):
     """The content of a run folder. `result` is None if the run ended before the checkers judged it."""
@@ -59,6 +62,7 @@ class _Environment(msgspec.Struct):
     planted_bug: dict[str, Any] | None = None
     plugins: dict[str, str] = {}
     not_copied: list[str] = []
+    more_files: list[str] = []
     secret_variables: list[str] = []
     revision: str | None = None
     failure: Failure | None = None
@@ -186,6 +190,10 @@ def read_optional(path: Path, kind: type[T]) -> T | None:
         return msgspec.json.decode(limits.read_stored_file(path, 1 << 20), type=kind)
     except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
         return None
+
+
+def list_more_files(folder: Path) -> list[str]:
+    return (read_optional(folder / run_files.ENVIRONMENT, _Environment) or _Environment()).more_files
 
 
 def read_stacks(folder: Path) -> list[Stacks]:

@@ -30,8 +30,8 @@ def prune(runs: Path, keep: int, disk: str | None, removes: bool) -> int:
     """Delete old runs that passed, and failures that are closed.
 
     Without --yes, it only lists them with their sizes. With --disk, it also deletes further runs of open failures, and
-    older pages. It always keeps the logs of campaigns, the last evidence of each open failure, and failed runs that you
-    have made by hand, except those of planted bugs. Does not follow symbolic links.
+    older pages. It always keeps the logs of campaigns, the last evidence of each open failure, runs with a file or a link
+    of yours, and failed runs that you have made by hand, except those of planted bugs. Does not follow symbolic links.
 
     \b
         sunder prune

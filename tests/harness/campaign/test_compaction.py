@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import lzma
+import os
 import random
 import shutil
+import signal
 from datetime import timedelta
 from pathlib import Path
 
@@ -42,8 +44,11 @@ def add_night(opened: log.Log, decided: dict[str, Note], seed: int, jobs: int) -
         opened.append(
             red(run, *failures, conditions=had, log=["up"], **more) if failures else green(log=["up"], **more)
         )
+        if draw.random() < 0.1:
+            (opened.folder / run).mkdir(parents=True)
         if failures == (LOST,) and draw.random() < 0.02:
             opened.append(small(run, having(had.faults[0])))
+    opened.find_gone_runs()
     summary = triage(opened.folder, opened.records, decided, day(1))
     opened.append(summary.report)
     return summary
@@ -74,7 +79,7 @@ def compact(folder: Path, decided: dict[str, Note]) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_compacting_each_night_changes_no_result(tmp_path: Path, seed: int) -> None:
+def test_compacting_each_night_changes_no_entry_status_or_verdict(tmp_path: Path, seed: int) -> None:
     (whole := tmp_path / "whole").mkdir()
     (compacted := tmp_path / "compacted").mkdir()
     decided = dict[str, Note]()
@@ -104,6 +109,38 @@ def test_a_night_with_a_frequent_bug_leaves_a_few_records_and_no_other_file(tmp_
         jobs = [each for each in opened.records if isinstance(each, Outcome)]
     assert (len(jobs) <= 10, sum(each.times for each in jobs)) == (True, 500)
     assert (tmp_path / log.FILE).stat().st_size < 40_000
+
+
+def test_the_next_night_does_not_read_the_valid_jobs_of_a_compacted_one(tmp_path: Path) -> None:
+    with log.open_log(tmp_path) as opened:
+        begin_night(opened, 1)
+        for seed in range(50):
+            opened.append(green(settings=Settings(seed=seed)))
+    compact(tmp_path, {})
+    with log.open_log(tmp_path) as opened:
+        assert len(opened.select(Outcome)) == 50
+        begin_night(opened, 1)
+    with log.open_log(tmp_path) as opened:
+        assert not any(isinstance(each, Outcome) for each in opened.records)
+
+
+@pytest.mark.parametrize("step", ["DELETE FROM copy", "INSERT INTO record", "VACUUM"])
+def test_a_kill_during_a_compaction_changes_no_result(tmp_path: Path, step: str) -> None:
+    with log.open_log(tmp_path) as opened:
+        for night in range(3):
+            add_night(opened, {}, night, 20)
+    before = describe(tmp_path, {})
+    if not (child := os.fork()):
+        try:
+            with log.open_log(tmp_path) as opened:
+                opened._connection.set_trace_callback(
+                    lambda sql: sql.startswith(step) and os.kill(os.getpid(), signal.SIGKILL)
+                )
+                retention.compact(retention.OpenCampaign(opened, {}))
+        finally:
+            os._exit(0)
+    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGKILL
+    assert describe(tmp_path, {}) == before
 
 
 def test_the_file_alone_has_each_failure_of_a_running_campaign(tmp_path: Path) -> None:

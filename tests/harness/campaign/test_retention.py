@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sqlite3
 import zlib
+from concurrent.futures import ThreadPoolExecutor, wait
 from datetime import timedelta
 from pathlib import Path
 
@@ -14,7 +15,7 @@ import msgspec
 import pytest
 from campaign_scenes import LOST, PANIC, STALE
 from commands import printed, refused
-from kept_folders import list_dead_links, measure, read_rows
+from kept_folders import list_dead_links, measure, read_rows, restore_old_nights
 from tiny_projects import POWER_LOSSES, Project
 
 from sunder.checkers.verdict import Valid
@@ -28,6 +29,8 @@ from sunder.harness.cli.options import FILE
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure
+from sunder.harness.results.recording import Recording
+from sunder.harness.results.run_folder import read_run
 
 RUNS, FOLDER = Path("runs"), Path("runs/nightly")
 
@@ -111,6 +114,83 @@ def test_a_budget_that_is_too_small_says_so_and_keeps_the_runs_of_the_user() -> 
     assert all(each.is_dir() for each in (*mine, *runs))
 
 
+def test_the_files_and_links_of_the_user_stay_with_their_runs() -> None:
+    noted, with_link, small, linked, moved, plain = add_night(*[[]] * 6)
+    (small / "lost-0a1b2c").mkdir()
+    (plain / "lost-0a1b2c").mkdir()
+    page = '<a href="gone.html">mine</a>'
+    files = [noted / "notes.md", small / "lost-0a1b2c/fix.patch", FOLDER / "campaign-0.html"]
+    files += [RUNS / "index.html", FOLDER / "cart/notes.md"]
+    for each in files:
+        each.write_text(page)
+    (with_link / "nodes").symlink_to("/nowhere")
+    (RUNS / "baseline").symlink_to(linked.absolute() / "report.html")
+    (FOLDER / "mine").mkdir()
+    moved = moved.rename(FOLDER / "mine" / moved.name)
+    said = " ".join(printed(["prune", "--disk", "1KB", "--yes"]).err.split())
+    assert "it has your notes.md" in said
+    assert [each.is_dir() for each in (with_link, linked, moved, plain)] == [True, True, True, False]
+    assert {each.read_text() for each in files} == {page}
+
+
+def test_a_file_that_the_run_has_written_is_not_the_user_s() -> None:
+    saved = read_run(run := many_runs.one(RUNS, 1))
+    Recording(run, saved.settings).save(saved.result, {"graph.dot": b""})
+    assert prune_all() == [run]
+
+
+def test_a_killed_prune_leaves_no_half_run_and_the_next_one_finishes(monkeypatch: pytest.MonkeyPatch) -> None:
+    passed, example = add_night([], [LOST])
+
+    def delete_one_file(folder: Path) -> None:
+        (folder / "settings.json").unlink()
+        raise SystemExit
+
+    with monkeypatch.context() as patch, pytest.raises(SystemExit):
+        patch.setattr(shutil, "rmtree", delete_one_file)
+        prune_all()
+    assert not passed.exists()
+    printed(["prune", "--yes"])
+    assert ([*example.parent.iterdir()], list_dead_links(FOLDER)) == ([example], [])
+
+
+def test_a_campaign_and_another_prune_wait_for_a_prune() -> None:
+    runs = add_night([], [])
+
+    def begin_campaign() -> None:
+        with log.lock(FOLDER):
+            pass
+
+    for command in (begin_campaign, prune_all):
+        with ThreadPoolExecutor() as threads:
+            with log.lock(FOLDER, is_brief=True):
+                waiting = threads.submit(command)
+                assert not wait([waiting], 0.1).done
+            waiting.result()
+    assert not any(each.exists() for each in runs)
+
+
+def test_a_deleted_job_that_an_older_cache_brings_back_goes_again() -> None:
+    restore_old_nights()
+    with log.open_log(folder := RUNS / "tiny") as opened:
+        job = folder / opened.select(Outcome)[-1].run
+    forgotten, by_hand = job.with_name(f"{job.name}-2"), job.with_name("20280101T000000Z-1")
+    for each in (forgotten, by_hand):
+        shutil.copytree(job, each)
+    prune_all()
+    assert (forgotten.is_dir(), by_hand.is_dir()) == (False, True)
+
+
+def test_a_run_stays_until_a_campaign_has_recorded_the_new_failure_of_its_attempt() -> None:
+    restore_old_nights()
+    _, known, new = add_night([LOST], [LOST], [LOST])
+    failed = next(RUNS.glob("tiny/tiny-register/*-3"))
+    attempt = Path(shutil.copytree(failed, new / "attempts/cart" / failed.name))
+    (attempt / "results.json").touch()
+    prune_all()
+    assert (known.is_dir(), new.is_dir()) == (False, True)
+
+
 def test_older_pages_say_what_is_gone_and_have_no_dead_link() -> None:
     add_night([])
     add_night([LOST], [])
@@ -158,9 +238,12 @@ def test_a_campaign_keeps_its_budget_after_each_job_and_leaves_other_runs_alone(
         shrunk, running = add_job(opened, 2, LOST), many_runs.one(FOLDER, 3)
         opened.begin(Job(settings=Settings(), folder=str(running)))
         for number in range(4, 30):
-            budget.watch([str(shrunk), str(add_job(opened, number, *[LOST][: number % 2]))])
+            folder = (
+                FOLDER / "cart" / f"{many_runs.BEGAN + timedelta(minutes=number):%Y%m%dT%H%M%SZ}-{number}"
+            )
+            budget.watch([str(shrunk), str(folder)])
+            assert add_job(opened, number, *[LOST][: number % 2]) == folder
             assert measure(RUNS) <= 1_500_000
-            budget.watch([str(shrunk)])
     assert all(each.is_dir() for each in (mine, shrunk, running))
 
 

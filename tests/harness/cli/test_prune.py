@@ -85,7 +85,8 @@ def test_files_behind_links_are_not_deleted(runs: Path, tmp_path: Path) -> None:
     (runs / "nightly").mkdir()
     (runs / "nightly" / "cart").symlink_to(tmp_path / "precious" / "cart")
     inside = many_runs.one(runs, 1, workload="set")
-    (inside / "nodes").symlink_to(tmp_path / "precious")
+    (inside / "nodes").mkdir()
+    (inside / "nodes" / "n1").symlink_to(tmp_path / "precious")
     assert call(["prune", "--keep", "0", "--yes"]) == 0
     assert not inside.exists()
     assert all((each / run_files.RESULTS).is_file() for each in outside)

@@ -1,4 +1,4 @@
-"""Replaces the links and commands in a campaign's pages that lead to a deleted run or page.
+"""Replaces the links and commands in sunder's pages that lead to a deleted run or page.
 
 The log forgets most jobs of earlier campaigns, so their pages cannot be rendered again. This edits the finished HTML. That
 is safe because all text in it is escaped, so only sunder's own markup can match.
@@ -42,6 +42,9 @@ _RUN = re.compile(rf"(?<=/)[^/]+/{RUN_NAME.pattern}(?:/[\w-]+(?![\w.-]))?")
 def remove_dead_links(page: str, exists: Exists) -> str:
     """Returns a page that says what was deleted, in place of the links and commands that need it."""
 
+    if not _DATA.search(page):  # it is not sunder's
+        return page
+
     def works(command: str) -> bool:
         return all(exists(f"{run}/{run_files.SETTINGS}") for run in _RUN.findall(command))
 
@@ -64,7 +67,7 @@ def remove_dead_links(page: str, exists: Exists) -> str:
 
     def mend_lists(packed: re.Match[str]) -> str:
         data = msgspec.json.decode(before := zlib.decompress(base64.b64decode(packed[0])))
-        for listed in data["lists"].values():
+        for listed in data.get("lists", {}).values():
             listed["rows"] = [*map(mend_row, listed["rows"])]
         after = msgspec.json.encode(data)
         return packed[0] if after == before else base64.b64encode(zlib.compress(after)).decode()
@@ -81,7 +84,7 @@ def is_page(file: Path) -> bool:
 
 
 def mend_pages(folder: Path) -> None:
-    """Removes the dead links from all pages of a campaign. Leaves a page alone if it cannot be read or written."""
+    """Removes the dead links from the pages in a folder. Leaves a page alone if it cannot be read or written."""
     exists = look_in(folder)
     for file in filter(is_page, (*folder.glob(file_of("*")), folder / INDEX)):
         with suppress(OSError, ValueError, LookupError, zlib.error, msgspec.DecodeError):
