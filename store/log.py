@@ -39,6 +39,9 @@ from sunder.store.runtime import DiskError, Future
 if TYPE_CHECKING:
     from sunder.store.node import Node
 
+VERSION = 1
+"""The version of this format. A node states it in its file `identity`, and refuses a directory with a later one."""
+
 PUT, DROP, HINT, HINT_DONE, LIFE, AGE, ERA, MARK = b"P", b"X", b"H", b"D", b"E", b"A", b"R", b"M"
 RING = b"G"
 

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 import uvloop
 
+from sunder.store import log
 from sunder.store.api import format_traceback
 from sunder.store.config import Config
 from sunder.store.node import Node
@@ -56,10 +57,12 @@ class Identity(msgspec.Struct, frozen=True):
     members: int
     checksum: int | None = None
     """Tells a flipped bit from the data of another node. A file without one is accepted."""
+    version: int = 1
+    """The version of the log's format. Every later one must keep these fields and their checksum."""
 
     def with_checksum(self) -> Identity:
         content = msgspec.json.encode((self.node, self.token_ranges, self.members))
-        return msgspec.structs.replace(self, checksum=zlib.crc32(content))
+        return msgspec.structs.replace(self, checksum=zlib.crc32(content, self.version - 1))
 
 
 def _identity(disk: RealDisk) -> Identity | None:
@@ -74,6 +77,11 @@ def _identity(disk: RealDisk) -> Identity | None:
 async def _recover(config: Config, runtime: RealRuntime, node: Node) -> None:
     """Starts the node with the data in its directory. Raises CannotServe if it can't use the data."""
     directory, before = config.directory, _identity(runtime.disk)
+    if before is not None and before.version > log.VERSION:
+        raise CannotServe(
+            f"{directory}: the store's log has format version {before.version}, "
+            f"but this release reads only up to version {log.VERSION}: upgrade sunder"
+        )
     if before is not None and (before.node, before.token_ranges) != (config.node, config.token_ranges):
         raise CannotServe(
             f"the data directory {directory} belongs to node {before.node!r} with {before.token_ranges} "
@@ -87,7 +95,7 @@ async def _recover(config: Config, runtime: RealRuntime, node: Node) -> None:
                 f"the data in {directory} belongs to a ring with other members; "
                 "restore the old `peers` and `members`; to change the ring, use /admin/join or /admin/leave"
             )
-        now = Identity(config.node, terms.token_ranges, terms.members).with_checksum()
+        now = Identity(config.node, terms.token_ranges, terms.members, version=log.VERSION).with_checksum()
         if now != before:
             runtime.disk.append(IDENTITY, b"")
             runtime.disk.truncate(IDENTITY, 0)
