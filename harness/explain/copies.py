@@ -107,7 +107,7 @@ class Ledger:
 
     def __init__(self, case: Case, write: Operation, end_ns: int, *, decodes: bool) -> None:
         self._traffic, self._events, self._decodings = case.traffic, case.events, SEARCHED_MAX * decodes
-        self._is_partial = case.is_partial
+        self._is_partial, self._case = case.is_partial, case
         every = case.list_writes(write.key) if write.f == "put" else []
         rivals = [o for o in every if o.index != write.index and (o.type != "ok" or o.end > write.index)]
         later = list_values(o for o in rivals if o.index > write.end)
@@ -177,12 +177,20 @@ class Ledger:
             case "link" if event.done_ns is not None:
                 self._link(holder, live, at)
             case "sync" if event.done_ns is not None:
-                _sync(linked if event.target else live, event, event.done_ns)
+                covered = (
+                    each for each in (linked if event.target else live) if self._has_survived(each, event)
+                )
+                _sync([*covered], event, event.done_ns)
             case "disk":  # in a partial capture, no `loss` says which copies the fault has spared
                 for each in live if self._is_partial and not event.target else linked:
                     each.can_sync = False
             case _:
                 pass
+
+    def _has_survived(self, copy: Copy, event: Event) -> bool:
+        """Whether a copy is certainly still there at an event. A partial capture may not even show that the power failed."""
+        written = self._events[copy.written]
+        return not self._is_partial or event.at_ns <= _find_fault_ns(self._case, written, "power")
 
     def _overwrite(self, holder: Holder, own: list[Copy], at: int, path: str) -> None:
         event = self._events[at]
@@ -364,6 +372,7 @@ class _Copies:
         events, node = self._events, self._events[written].node
         later = (events[at] for at in range(written, self._ledger.period.stop))
         end_ns = next((e.at_ns for e in later if e.node == node and e.kind in ("exit", "disk")), NEVER)
+        end_ns = min(end_ns, _find_fault_ns(self._case, events[written], "kill", "power", "disk"))
         if (synced_ns := self._ledger.holders[node].copies[0].synced_ns) < end_ns:
             return f"synced at {clock(synced_ns)}"
         return "" if end_ns == NEVER else f"still unsynced at {clock(end_ns)}"
@@ -558,6 +567,12 @@ class _Copies:
         received = (each.received for each in self._ledger.holders.values() if each.received is not None)
         sent = filter(self._case.traffic.is_between_nodes, received)
         return replace(found, events=[*found.events, *events, *sent], remarks=remarks)
+
+
+def _find_fault_ns(case: Case, event: Event, *families: str) -> int:
+    """Returns when the next fault of these families began on the node of an event, or NEVER."""
+    starts = (each.start_ns for each in case.faults if each.family in families and event.node in each.effects)
+    return min((each for each in starts if each >= event.at_ns), default=NEVER)
 
 
 def _sync(copies: Sequence[Copy], event: Event, done_ns: int) -> None:
