@@ -1,14 +1,18 @@
-"""Converts what earlier releases have written to the log of a campaign. All values are plain JSON, apart from dates."""
+"""Converts what earlier releases have written to the log and the notes of a campaign. All values are plain JSON, apart from dates."""
 
 import re
 from statistics import median
 from typing import Any
 
+import msgspec
+
 from sunder.checkers.verdict import Valid
-from sunder.harness.judging.migrations import migrate_failure
+from sunder.harness.judging.migrations import migrate_failure, migrate_fingerprint
 from sunder.history.op import BUILT_IN
 
 _MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
+_COMMIT = re.compile(r"[0-9a-f]{7,40}")
+_OPTION = re.compile(r"([^=,]+)=(.*?)(?:,(?=[^=,]+=)|$)")
 
 
 def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
@@ -28,6 +32,28 @@ def migrate_job(job: dict[str, Any]) -> dict[str, Any]:
     """Returns a begun job of version 1 in today's form."""
     _convert_settings(job["settings"], job.get("asked"))
     return job
+
+
+def migrate_note(name: str, note: dict[str, Any]) -> dict[str, Any]:
+    """Returns the note with this id in today's form. Raises msgspec.ValidationError if it is damaged.
+
+    The earliest notes are named after a fingerprint or a commit, and have the options of each configuration as one text.
+    """
+    first, *needs = name.split("+")
+    is_earliest = "fingerprints" in note or _COMMIT.fullmatch(name) or migrate_fingerprint(first) != first
+    if "version" in note or not is_earliest:
+        return {"version": 1} | note
+    unseen = {
+        "faults": [each for each in needs if each != "no-fault"]
+    }  # it was made without the campaign's folder
+    conditions = msgspec.convert(note.get("conditions") or unseen, dict[str, Any])
+    conditions.pop("nodes", None)
+    texts = msgspec.convert(note.get("options"), list[str] | None)
+    options = texts and [dict(_OPTION.findall(each)) for each in texts]
+    if options and len(options) == 1 and note.get("conditions"):  # the text also has those that only tune
+        options = [conditions.get("options", {})]
+    fingerprints = note.get("fingerprints") or ([] if _COMMIT.fullmatch(name) else [first])
+    return note | {"version": 1, "fingerprints": fingerprints, "conditions": conditions, "options": options}
 
 
 def _convert_settings(*several: dict[str, Any] | None) -> None:

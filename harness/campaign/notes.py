@@ -11,6 +11,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from sunder.harness.campaign.migrations import migrate_note
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
 from sunder.harness.reproduce.conditions import Conditions
@@ -43,6 +44,8 @@ class Note(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid
     """How many jobs showed it. The decision does not cover a failure that is clearly more frequent."""
     seen_until: datetime | None = None
     """The start of the last campaign that the author saw."""
+    fingerprints: tuple[str, ...] | None = None
+    """Only the earliest notes have these failures instead of symptoms. No entry has their id (old_notes.py)."""
     version: Literal[1, 2] = 2
     """A note of version 1 may have an id that stands for several failures (renames.py)."""
 
@@ -89,7 +92,7 @@ def read(file: Path) -> dict[str, Note]:
         for each in stored.values():
             versions.NOTES.check(each.get("version"), UsageError, file)
         return msgspec.convert(
-            {name: {"version": 1} | each for name, each in stored.items()}, dict[str, Note]
+            {name: migrate_note(name, each) for name, each in stored.items()}, dict[str, Note]
         )
     except msgspec.ValidationError as problem:
         raise UsageError(

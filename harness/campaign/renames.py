@@ -71,9 +71,9 @@ def follow_records(records: Sequence[AnyRecord]) -> list[AnyRecord]:
 
 def follow_notes(notes: Mapping[str, Note], records: Sequence[AnyRecord]) -> dict[str, Note]:
     """Returns the notes by today's ids. A note of version 1 covers only the failures that its author has seen."""
-    found = {name: note for name, note in notes.items() if note.version == 2}
+    found = {name: note for name, note in notes.items() if note.version == 2 or note.fingerprints is not None}
     for name, note in notes.items():
-        if note.version == 1:
+        if note.version == 1 and note.fingerprints is None:
             names = _find_seen(note, records)
             today = replace(note, symptoms=names.follow(*note.symptoms), version=2)
             found = dict.fromkeys(names.follow(name), today) | found

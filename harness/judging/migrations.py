@@ -97,6 +97,19 @@ def find_old_symptom(failure: Failure) -> str:
     return msgspec.structs.replace(failure, category=category, error="").symptom
 
 
+def migrate_fingerprint(fingerprint: str) -> str:
+    """Returns today's symptom for a fingerprint of an earlier release. That of an alarm lacks its error.
+
+    >>> [*map(migrate_fingerprint, ["cart/lost/redis", "lost_writes/vanished", "watch/lost/etcd", "sessions/stale-read"])]
+    ['lost/redis', 'lost', 'watch/lost/etcd', 'sessions/stale-read']
+    """
+    checker, _, rest = fingerprint.partition("/")
+    kind, slash, system = rest.partition("/")
+    return (
+        f"lost{slash}{system}" if kind in _LOST and checker not in (ALARMS, "watch", "lost") else fingerprint
+    )
+
+
 def _read_error(origin: str, message: str, trace: Sequence[str] = ()) -> str:
     """Finds the error in the message of a crash or an alarm. `origin` is that of its anomaly."""
     if (found := _ALARM.match(message)) is None:

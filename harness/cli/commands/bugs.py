@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 from msgspec.structs import replace
 
-from sunder.harness.campaign import config, log, notes, projects, regressions, renames
+from sunder.harness.campaign import config, log, notes, projects, regressions
+from sunder.harness.campaign.entries import follow_notes
 from sunder.harness.campaign.render import regressions as regression_text
 from sunder.harness.campaign.render import text
 from sunder.harness.campaign.triage import Summary, triage
@@ -93,7 +94,7 @@ def bugs(
     for old, note in [
         *decided.items()
     ]:  # a change must reach the note of an earlier release that stands for a name
-        if (heirs := renames.follow_notes({old: note}, records)).keys() & {*names}:
+        if (heirs := follow_notes({old: note}, records)).keys() & {*names}:
             decided = heirs | {name: each for name, each in decided.items() if name != old}
     for name in names:
         # The id of a regression comes from the log of the machine that has found it, which need not be this one.
