@@ -23,6 +23,12 @@ Known failures (workarounds.py)
 The log (records.py, log.py)
     Everything that happens is appended to one log. Resuming reads the log again. It is refused if a file of the test or of
     the database has changed (hashes.py). If a campaign was killed, the next one writes its results.
+    At the end, the log drops the jobs that later campaigns do not need (compaction.py), and keeps copies of the runs of open
+    failures (evidence.py). So it is all that CI must keep.
+
+The disk budget (disk_budget.py, retention.py)
+    A campaign deletes runs and older pages whenever the folder `runs` nears its budget. Passing runs go first. The last
+    evidence of an open failure never goes, and neither do the user's own files.
 
 Entries (entries.py, notes.py)
     An *entry* groups the runs with one failure. A failed run is listed under each of its alarms, under its crash, under its
