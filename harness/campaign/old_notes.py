@@ -9,33 +9,39 @@
 The fingerprint of an alarm had no error, so its note covers each error at its frames, as it always did.
 """
 
-from __future__ import annotations
-
-from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from sunder.checkers.kinds import Category
 from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import Outcome, Trace
+from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.migrations import migrate_fingerprint
 from sunder.harness.reproduce.conditions import Conditions
-
-if TYPE_CHECKING:
-    from sunder.harness.campaign.entries import Entry, Run
 
 STALE_READ, LOST_WRITE = "linearizability/stale-read", "linearizability/lost"
 """A lost write of a register had the fingerprint of a stale read. A note adds this, without a system, if its author saw one."""
 
 
-def find_heirs(notes: Mapping[str, Note], entries: Iterable[Entry]) -> dict[str, Note]:
+class Shown(NamedTuple):
+    """What an entry shows."""
+
+    failure: Failure
+    jobs: Sequence[Outcome]
+    needs: Conditions | None
+    trace: Trace | None
+
+
+def find_heirs(notes: Mapping[str, Note], entries: Mapping[str, Shown]) -> dict[str, Note]:
     """Returns today's note for each entry that one of these notes covers, by the id of the entry."""
     ranked = sorted(notes.items(), key=lambda each: each[1].is_decision)
-    heirs = ((entry.id, _inherit(name, note, entry)) for entry in entries for name, note in ranked)
+    heirs = ((name, _inherit(old, note, entry)) for name, entry in entries.items() for old, note in ranked)
     return {name: heir for name, heir in heirs if heir}
 
 
-def _inherit(name: str, note: Note, entry: Entry) -> Note | None:
+def _inherit(name: str, note: Note, entry: Shown) -> Note | None:
     kinds, then, needs = _list_fingerprints(note), note.conditions, entry.needs
     symptoms = {*map(migrate_fingerprint, kinds)}
     if kinds and not entry.failure.is_named(symptoms):
@@ -46,13 +52,13 @@ def _inherit(name: str, note: Note, entry: Entry) -> Note | None:
     elif entry.failure.category is Category.ALARM:
         is_covered, then = True, Conditions()
     elif "+" not in name:
-        is_seen = all(_has_shown(run, kinds) for run in entry.all_runs)
+        is_seen = all(_has_shown(job, entry.failure, kinds) for job in entry.jobs)
         is_covered = is_seen and (needs is None or not then.faults or then.allow(needs))
     elif needs is None:
-        is_covered = all(run.job.conditions.allow(then) for run in entry.all_runs)
+        is_covered = all(job.conditions.allow(then) for job in entry.jobs)
     else:
         is_covered = needs.effects == then.effects and needs.allow(then)
-    seen = {each.symptom for each in (entry.failure, *entry.also) if each.is_named(symptoms)}
+    seen = {each.symptom for job in entry.jobs for each, _ in job.failures if each.is_named(symptoms)}
     heir = replace(note, symptoms=tuple(sorted(seen)), conditions=then, fingerprints=None, version=2)
     return heir if is_covered else None
 
@@ -65,6 +71,6 @@ def _list_fingerprints(note: Note) -> set[str]:
     return kinds - {LOST_WRITE} | {each.replace(STALE_READ, LOST_WRITE) for each in stale}
 
 
-def _has_shown(run: Run, fingerprints: Collection[str]) -> bool:
-    alike = (each for each, _ in run.job.failures if each.symptom == run.failure.symptom)
+def _has_shown(job: Outcome, failure: Failure, fingerprints: Collection[str]) -> bool:
+    alike = (each for each, _ in job.failures if each.symptom == failure.symptom)
     return any(each.fingerprint in fingerprints for each in alike)
