@@ -263,4 +263,4 @@ def _select_settings(variables: Mapping[str, str]) -> dict[str, str]:
 
 def _list_ignored_inputs(image: Part) -> list[Path]:
     """Returns the files that the Dockerfile of an image copies by name, although they are not in the source."""
-    return list_ignored(Path(image.build["context"]), compose.list_copied(image.build))
+    return list_ignored(Path(image.build["context"]), {*compose.list_copied(image.build)} - {"."})

@@ -31,17 +31,27 @@ def until_exit(kind: str) -> Path:
     return made
 
 
+def find_name(text: str) -> str:
+    """Returns the name of the innermost temporary folder in a path or another text, or ""."""
+    return ["", *(each[0] for each in _NAME.finditer(text))][-1]
+
+
+def is_gone(name: str) -> bool:
+    """Whether the temporary folder with this name belongs to a dead process, or this process has removed it."""
+    if _read_owner(name) == unique_id():
+        return not Path(tempfile.gettempdir(), name).exists()
+    return not is_alive(_read_owner(name))
+
+
+def _read_owner(name: str) -> str:
+    return _NAME.findall(name)[0].replace(".", "/")
+
+
 def orphans() -> list[Path]:
     """Returns the temporary folders of dead processes."""
     found: list[Path] = []
     for path in Path(tempfile.gettempdir()).glob("sunder-*"):
-        match = _NAME.fullmatch(path.name)
-        if (
-            match
-            and not path.is_symlink()
-            and path.is_dir()
-            and not is_alive(match["owner"].replace(".", "/"))
-        ):
+        if _NAME.fullmatch(path.name) and not path.is_symlink() and path.is_dir() and is_gone(path.name):
             found.append(path)
     return sorted(found)
 

@@ -15,6 +15,7 @@ from zlib import crc32
 
 import msgspec
 
+from sunder.harness.common import scratch
 from sunder.harness.common.errors import NodeProblem, UsageError
 
 Service = dict[str, Any]
@@ -27,6 +28,9 @@ PLUGIN_FOLDERS = (
     "/usr/libexec/docker/cli-plugins",
 )
 """The folders in which `docker` looks for its plugins, besides that of the user."""
+
+BUILT = "sunder-built"
+"""The names of the images that sunder builds for a project begin with this."""
 
 READ_S = 120
 BUILD_S = 3600
@@ -152,9 +156,9 @@ def build_images(project: Project) -> Project:
 
     The user's own tags stay as they are. Raises NodeProblem if a build fails.
     """
-    repository = "-".join(["sunder-built", *re.findall("[a-z0-9]+", project.name)])
+    repository = "-".join([BUILT, *re.findall("[a-z0-9]+", project.name)])
     tags = {
-        name: f"{repository}:{crc32(json.dumps(each['build']).encode()):08x}"
+        name: f"{repository}:{_make_tag(each['build'])}"
         for name, each in project.services.items()
         if "build" in each
     }
@@ -195,14 +199,19 @@ def build_images(project: Project) -> Project:
     return msgspec.structs.replace(project, services=built)
 
 
+def _make_tag(build: Mapping[str, Any]) -> str:
+    """If the context is a temporary copy, the tag names it, so that the image can be removed after it (reap.py)."""
+    return f"{crc32(json.dumps(build).encode()):08x}{scratch.find_name(build.get('context', ''))}"
+
+
 def list_copied(build: Mapping[str, Any]) -> list[str]:
-    """Returns the paths and patterns that the Dockerfile of a `build` copies from its context, except the whole context."""
+    """Returns the paths and patterns that the Dockerfile of a `build` copies from its context. "." is all of it."""
     file = Path(build["context"], build.get("dockerfile", "Dockerfile"))
     text = build.get("dockerfile_inline") or file.read_text(errors="replace")
     steps = re.findall(r"(?im)^\s*(?:COPY|ADD)\s(?!.*--from=)(.*)", re.sub(r"\\\s*\n", " ", text))
     sources = (word for step in steps for word in re.findall(r'[^\s"\[\],]+', step)[:-1])
     paths = (os.path.normpath(f"/{each}").lstrip("/") for each in sources if not each.startswith("--"))
-    return [each for each in paths if each]
+    return [each or "." for each in paths]
 
 
 def unescape(value: Any) -> Any:

@@ -2,13 +2,15 @@
 
 import time
 from concurrent.futures import wait
+from contextlib import suppress
 from typing import Any, NamedTuple
 
 import docker.errors
 import msgspec
 
-from sunder.harness.common import limits
+from sunder.harness.common import limits, scratch
 from sunder.harness.common.processes import is_alive
+from sunder.harness.worlds.containers.compose import BUILT
 from sunder.harness.worlds.containers.engine import (
     GUARD,
     GUARDS_LABEL,
@@ -45,7 +47,7 @@ class Leftover(NamedTuple):
 def reap_containers(
     client: Engine, all: bool = True, *, dry_run: bool = False, run: str = "", wait_seconds: float = REMOVAL_S
 ) -> Reaped:
-    """Removes the containers, networks and volumes of dead runs, and the unfinished images of killed builds.
+    """Removes the containers, networks and volumes of dead runs, and the images of killed builds and of deleted copies.
 
     With `all`, also removes containers that were meant to keep running after their run. With `dry_run`, removes
     nothing, and returns what would be removed. `wait_seconds` is the maximum time to spend on the leftovers of each
@@ -67,6 +69,11 @@ def reap_containers(
     if not dry_run:
         left = [part for each in sorted(dead) for part in remove(client, each, wait_seconds=wait_seconds)]
     removed = {(part.kind, part.name) for part in parts if part not in left}
+    for tag in () if run else _list_images_of_deleted_copies(client):
+        with suppress(docker.errors.APIError):  # a container still uses it
+            if not dry_run:
+                client.api.remove_image(tag)
+            removed.add(("image", tag))
     return Reaped(tuple(sorted(removed)), tuple(f"{part.kind} {part.id[:12]}" for part in left), len(living))
 
 
@@ -90,6 +97,12 @@ def remove(
             removals = [limits.start_thread(_remove, client, part, has_faults) for part in parts]
             wait(removals, max(0.0, deadline - time.monotonic()))
     return found
+
+
+def _list_images_of_deleted_copies(client: Engine) -> list[str]:
+    """Other commits and the jobs of a cluster are built in temporary copies. Each copy has tags of its own."""
+    tags: list[str] = [tag for each in client.api.images(f"{BUILT}*") for tag in each["RepoTags"] or ()]
+    return [tag for tag in tags if (name := scratch.find_name(tag)) and scratch.is_gone(name)]
 
 
 def _find_labelled(client: Engine, label: str) -> list[Leftover]:

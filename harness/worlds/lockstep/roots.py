@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import shutil
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -28,6 +31,8 @@ FORMAT = 3
 DESCRIPTION = "description.json"
 INSTALLED = Path("/var/lib/dpkg/status")
 FIRST_USER = 900
+UNUSED_SECONDS_MAX = 3 * 24 * 3600
+"""An unpacked image that no run has used for this long is deleted, because each build may make another one."""
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,6 +118,8 @@ def _cache(kind: str, key: object, fill: Callable[[Path], Layer]) -> Layer:
     """Returns a layer. Calls `fill` with an empty folder if the cache does not have it yet."""
     home = find_cache()
     place = home / f"{kind}-{hashlib.sha256(msgspec.json.encode(key)).hexdigest()[:16]}"
+    with suppress(OSError):  # it may be missing or read-only
+        os.utime(place)
     if not place.exists():
         home.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix="unfinished-", dir=home) as temporary:
@@ -124,6 +131,10 @@ def _cache(kind: str, key: object, fill: Callable[[Path], Layer]) -> Layer:
             except OSError:
                 if not place.exists():  # otherwise, another run was faster
                     raise
+            for old in home.glob("image-*"):
+                with suppress(OSError):  # another run was faster
+                    if old.stat().st_mtime < time.time() - UNUSED_SECONDS_MAX:
+                        old.rename(Path(temporary, old.name))  # so no run finds half of it
     layer = msgspec.json.decode((place / DESCRIPTION).read_bytes(), type=Layer)
     return msgspec.structs.replace(layer, folder=str((place / "files").resolve()))
 

@@ -15,9 +15,9 @@ from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Diagnosis, Pacing, Tell
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
-from sunder.harness.worlds.containers.world import ContainerWorld
+from sunder.harness.worlds.containers.world import ContainerWorld, Docker
 from sunder.history.history import History
-from sunder.lockstep import SCHEDULING, TRACE, InspectionHook
+from sunder.lockstep import SCHEDULING, TRACE, InspectionHook, find_cache
 from sunder.machine.disk.sabotage import SABOTAGES
 from sunder.nemeses.schedule import Schedule, reseeded
 
@@ -121,6 +121,11 @@ class Lockstep(ContainerWorld):
     @classmethod
     def runs_max(cls) -> int:
         return count_fitting(MEMORY_MB)
+
+    @classmethod
+    def reap(cls) -> None:
+        if any(find_cache().glob("image-*")):  # otherwise, lockstep has not used Docker here
+            Docker.reap()
 
     def find_evidence(self, folder: Path) -> list[Path]:
         return [each for each in folder.glob(TRACE) if each.is_file() and not each.is_symlink()]

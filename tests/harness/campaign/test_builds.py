@@ -214,7 +214,7 @@ def test_a_composed_image_is_made_from_the_source_and_the_ignored_files_that_it_
         shell(f"git clone -q {runners.folder}/origin {runners.folder / name}")
         runners.monkeypatch.chdir(image["context"])
         shell(f"echo vendor >>../.git/info/exclude; mkdir vendor; echo {release} >vendor/db")
-        assert compose.list_copied(image) == ["vendor"]
+        assert compose.list_copied(image) == [".", "vendor"]
         return Identity([Settings()], None).records
 
     assert list_same(night("a"), night("b", release="2"), night("c", TAG="2"), night("d")) == {1, 4}
