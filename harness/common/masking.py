@@ -138,6 +138,12 @@ def has_secrets() -> bool:
     return bool(_known)
 
 
+def list_secrets_in(content: bytes) -> list[tuple[str, str]]:
+    """Returns the known secrets that occur in a file, as `add` takes them."""
+    found = (each for each in _list_secrets() if each.replace(content, each.fill) != content)
+    return [(name, each.value) for each in found for name in each.names]
+
+
 def mask(text: Text) -> Text:
     """Returns the text with MASK in the place of each secret. JSON, HTML and commands stay valid."""
     if not _known:

@@ -220,13 +220,13 @@ class Executor:
         self._runs_max = {name: WORLDS[name].runs_max() for name in WORLDS}
         self._worlds = set[str]()
         self._running: dict[Future[Any], tuple[AnyWorker, Any]] = {}
-        self._returned: list[Any] = []
-        """The tasks that other machines have given back."""
+        self._waiting: list[Any] = []
+        """The tasks that wait for a worker, mostly because other machines have given them back."""
 
     @property
     def running(self) -> list[Task]:
         """The tasks that have not ended, the oldest first."""
-        return [*self._returned, *(task for _, task in [*self._running.values()])]
+        return [*self._waiting, *(task for _, task in [*self._running.values()])]
 
     def list_rows(self) -> list[Row]:
         """Says what each running task is doing, the oldest first. Any thread may call this."""
@@ -252,9 +252,9 @@ class Executor:
             return is_closed.is_set() or is_late()
 
         def take(full: Collection[str]) -> T | None:
-            for index, task in enumerate(self._returned):
+            for index, task in enumerate(self._waiting):
                 if task.settings.world not in full:
-                    return self._returned.pop(index)
+                    return self._waiting.pop(index)
             return choose(full)
 
         try:
@@ -267,9 +267,11 @@ class Executor:
                         self._worlds.add(task.settings.world)
                         future = self._threads.submit(worker.run, task, task.choose_build(build), must_stop)
                         self._running[future] = worker, task
-                while self._returned and must_stop():
-                    yield self._returned.pop(), STOPPED
-                if not (self._running or self._returned) and (workers or must_stop()):
+                if not (workers or self._running or self._waiting or must_stop()) and (task := choose(())):
+                    self._waiting.append(task)  # a cluster without workers is awaited only for a task
+                while self._waiting and must_stop():
+                    yield self._waiting.pop(), STOPPED
+                if not (self._running or self._waiting):
                     return
                 self._watch()
                 for future in wait(self._running, POLL_SECONDS, FIRST_COMPLETED).done:
@@ -279,14 +281,14 @@ class Executor:
                     if not isinstance(answer, NotRun):
                         yield task, answer
                     elif losses.count(task) < LOSSES_MAX:
-                        self._returned.append(task)
+                        self._waiting.append(task)
                     else:
                         yield task, LOST
         finally:
             is_closed.set()
             wait(self._running)
             self._running.clear()
-            self._returned.clear()
+            self._waiting.clear()
 
     def run_all(
         self, tasks: Iterable[T], build: Build, is_late: Callable[[], bool] = lambda: False

@@ -40,7 +40,8 @@ class Bundle:
                 if isinstance(needs, NoAnswer):
                     return needs
                 self._pack(needs)
-                self._needs[key] = needs
+                # These lists may be long, and a search has thousands of keys.
+                self._needs[key] = replace(needs, files=frozenset[str](), links=frozenset[str]())
             return self._needs[key]
 
     def works_here(self, settings: Settings, is_late: Callable[[], bool]) -> bool:
@@ -74,10 +75,8 @@ def _add(archive: tarfile.TarFile, path: str, *, is_link: bool) -> None:
         member.type, member.linkname = tarfile.SYMTYPE, os.readlink(path)
         archive.addfile(member)
     elif os.path.isdir(path):
-        member.type, member.mode = (
-            tarfile.DIRTYPE,
-            member.mode | S_IRWXU,
-        )  # the worker must fill and delete it
+        member.type = tarfile.DIRTYPE
+        member.mode |= S_IRWXU  # the worker must fill and delete it
         archive.addfile(member)
     else:
         member.size = status.st_size

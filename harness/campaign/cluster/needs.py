@@ -7,17 +7,21 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from fnmatch import fnmatch
+from functools import cache
 from pathlib import Path
+from typing import Any
 
 import msgspec
 from xxhash import xxh3_64_hexdigest
 
 from sunder.harness.campaign import unaimed
-from sunder.harness.common import own_code
+from sunder.harness.common import masking, own_code
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common.paths import ROOT
+from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.project import place
@@ -25,6 +29,7 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.spec.parts import Releases
+from sunder.harness.core.spec.secrets import add_secrets
 from sunder.harness.core.spec.test import Test
 from sunder.harness.reproduce.executor import Task
 from sunder.harness.results import environment
@@ -59,6 +64,8 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
     named: frozenset[str]
     """The absolute paths in its settings that lead to these files, as they are written."""
     variables: dict[str, str]
+    secrets: frozenset[tuple[str, str]]
+    """The secrets in these files, with their names. A build may have copied one from a file that is not sent."""
     python_path: list[str]
     """The entries of PYTHONPATH that lead to these files."""
     installed: dict[str, str]
@@ -81,7 +88,7 @@ class ListNeeds(Task, frozen=True, kw_only=True):
         of_world = {*dict(self.settings.of_world).values()}
         data |= {Path(each) for each in named if os.path.isfile(each) or each in of_world}
         with suppress(UsageError, MachineProblem, OSError):
-            test = make_test(self.settings)
+            add_secrets(test := make_test(self.settings))
             code |= {*_list_compose_files(test)}
             data |= {*_list_of_nodes(test)}
             installed, node_files = _hash_installed(test), _hash_node_files(test)
@@ -99,11 +106,23 @@ class ListNeeds(Task, frozen=True, kw_only=True):
             links=frozenset(links),
             named=frozenset(each for each in named if os.path.isabs(each) and leads_to_files(each)),
             variables=_list_variables(code) | environment.export_revisions(self.settings.system),
+            secrets=frozenset(each for file in files for each in _list_secrets(file)),
             python_path=[os.path.abspath(each) for each in python_path if leads_to_files(each)],
             installed=installed,
             node_files=node_files,
             is_trusted=bool(project and place.is_trusted(project)),
         )
+
+
+class AddSecrets(Task, frozen=True, kw_only=True):
+    """Lets its process mask these secrets in later tasks."""
+
+    answer = None
+
+    secrets: frozenset[tuple[str, str]]
+
+    def run(self) -> None:
+        masking.add(self.secrets)
 
 
 class CheckMachine(Task, frozen=True, kw_only=True):
@@ -212,23 +231,26 @@ def _list_of_nodes(test: Test) -> Iterator[Path]:
     for service in project.services.values():
         sources = filter(None, map(compose.find_source, service.get("volumes", ())))
         yield from (each for each in sources if not (compose.is_interface(each) or _is_installed(each)))
-        if os.path.isdir(context := service.get("build", {}).get("context", "")):
-            yield from _list_context(Path(context), service["build"].get("dockerfile", "Dockerfile"))
+        if os.path.isdir(service.get("build", {}).get("context", "")):
+            yield from _list_context(service["build"])
 
 
-def _list_context(context: Path, dockerfile: str) -> Iterator[Path]:
-    """Yields the files from which Compose builds an image."""
+def _list_context(build: Mapping[str, Any]) -> Iterator[Path]:
+    """Yields the files from which Compose builds an image. Files such as `prod.env` count only if the image gets them."""
     from docker.utils.build import exclude_paths
 
+    context, copied = Path(build["context"]), compose.list_copied(build)
     ignore = context / ".dockerignore"
     lines = ignore.read_text().splitlines() if ignore.is_file() else []
     names = exclude_paths(str(context), [each.strip() for each in lines if each.strip()[:1] not in "#"])
-    yield from (ignore, context / dockerfile)
-    yield from (
-        context / name for name in names if ".git" not in Path(name).parts and (context / name).is_file()
-    )
+    yield from (ignore, context / build.get("dockerfile", "Dockerfile"))
+    for name in map(Path, names):
+        is_copied = any(fnmatch(str(each), pattern) for each in (name, *name.parents) for pattern in copied)
+        if ".git" not in name.parts and (context / name).is_file() and (is_copied or not is_env_file(name)):
+            yield context / name
 
 
+@cache
 def _is_installed(path: Path) -> bool:
     """Whether a file belongs to the system, to Python or to sunder, so that each machine has its own."""
     own = [own_code.PACKAGE, *(own_code.TOP / each for each in own_code.list_parts())]
@@ -318,6 +340,16 @@ def _list_variables(code: Iterable[Path]) -> dict[str, str]:
         else:
             found.update({*re.findall(r"\w+", os.fsdecode(content))}.intersection(own))
     return {name: os.environ[name] for name in found}
+
+
+@cache
+def _list_secrets(file: str) -> list[tuple[str, str]]:
+    found: list[tuple[str, str]] = []
+    if masking.has_secrets() and os.path.isfile(file):
+        with open(file, "rb") as content:
+            while chunk := content.read(masking.CHUNK_BYTES) + content.readline(masking.CHUNK_BYTES):
+                found += masking.list_secrets_in(chunk)
+    return found
 
 
 # What is not sent

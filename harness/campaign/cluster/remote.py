@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from sunder.harness.campaign.cluster.needs import Needs
+from sunder.harness.campaign.cluster.needs import AddSecrets, Needs
 from sunder.harness.common import scratch
 from sunder.harness.common.paths import ROOT
 from sunder.harness.config.registry import find_world
@@ -36,7 +36,7 @@ class CopyIsGone(Exception):
     """The worker lacks what it was sent, because it was restarted with the same address."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)  # Dask logs the arguments of a task that fails, and they may be secret
 class Order:
     """A task for a Dask worker. All its paths are those of the campaign's machine."""
 
@@ -162,9 +162,13 @@ def _run_in(copy: _Copy, worker: Worker, order: Order, folder: Path) -> Reply:
     before, root = list_files(folder), str(copy.root)
     task = replace(_move_task(order.task, order.needs.named, root), folder=str(folder))
     copy.worlds.add(task.settings.world)
-    answer = worker.run(
-        task, _move_build(order, copy), lambda: copy.is_released or order.name in copy.stopped
-    )
+    build = _move_build(order, copy)
+
+    def is_late() -> bool:
+        return copy.is_released or order.name in copy.stopped
+
+    answer = worker.run(AddSecrets(settings=task.settings, secrets=order.needs.secrets), build, is_late)
+    answer = answer or worker.run(task, build, is_late)
 
     def restore_paths(text: bytes, *, with_folder: bool = True) -> bytes:
         text = text.replace(_escape(root), b"")

@@ -110,7 +110,8 @@ class Cluster:
     _local: set[str] = field(default_factory=set[str])
     _refusal: str = ""
     _listed: float = 0.0
-    _seen: float = field(default_factory=time.monotonic)
+    _missed: float = 0.0
+    """Since when there has been no usable worker, or 0."""
 
     def list_workers(self, build: Build) -> list[RemoteWorker] | None:
         """Returns a worker for each thread that may run a build, or None if this machine must run it.
@@ -123,20 +124,17 @@ class Cluster:
             self._update()
         if build.stamp not in self.bundles:
             self._release(*filter(None, self.bundles))  # each build of another commit is used once
-            self.bundles[build.stamp], self._seen = Bundle(replace(build, planted_bug=None)), time.monotonic()
-        usable = [each for each in self.machines.values() if each.threads]
-        if found := [
-            thread for each in usable if not each.find_copy(build).is_refused for thread in each.threads
-        ]:
-            self._seen = time.monotonic()
-            return found
-        if usable:
-            return None
-        self._wait()
-        return []
+            self.bundles[build.stamp] = Bundle(replace(build, planted_bug=None))
+        if not (usable := [each for each in self.machines.values() if each.threads]):
+            self._wait()
+            return []
+        self._missed = 0.0
+        willing = (each for each in usable if not each.find_copy(build).is_refused)
+        return [thread for each in willing for thread in each.threads] or (None if build.stamp else [])
 
     def _wait(self) -> None:
-        waited = time.monotonic() - self._seen
+        self._missed = self._missed or time.monotonic()
+        waited = time.monotonic() - self._missed
         if self._refusal and not self.has_worked and waited > REFUSED_SECONDS:
             raise MachineProblem(f"no worker of {self.address} can run the jobs: {self._refusal}")
         if waited > NO_WORKER_SECONDS:
@@ -226,6 +224,7 @@ class RemoteWorker:
 
     def run(self, task: Task, build: Build, is_late: Callable[[], bool]) -> Any:
         bundle, settings = self.cluster.bundles[build.stamp], _find_settings(task)
+        is_late = _latch(is_late)
         try:
             needs = bundle.add(settings, is_late)
         except OSError as problem:
@@ -341,8 +340,7 @@ class _Call:
 
     def run(self, task: Task, planted_bug: str | None, files: bytes) -> remote.Reply:
         build = replace(self.bundle.build, planted_bug=planted_bug)
-        needs = replace(self.needs, files=frozenset[str](), links=frozenset[str]())  # these lists may be long
-        order = remote.Order(uuid4().hex, self.copy.name, self.copy.archives, task, build, needs, files)
+        order = remote.Order(uuid4().hex, self.copy.name, self.copy.archives, task, build, self.needs, files)
         future = self.cluster.client.submit(remote.run, order, workers=[self.host.address], pure=False)
         try:
             return self._wait(future, order)
@@ -362,6 +360,17 @@ class _Call:
                 self.cluster.client.run(remote.stop, order.copy, order.name, workers=[self.host.address])
             time.sleep(POLL_SECONDS)
         raise _Interrupted
+
+
+def _latch(is_late: Callable[[], bool]) -> Callable[[], bool]:
+    """A campaign may extend its deadline. A check that was stopped before that must not count as failed."""
+    was_late = False
+
+    def latched() -> bool:
+        nonlocal was_late
+        return (was_late := was_late or is_late())
+
+    return latched
 
 
 def _find_settings(task: Task) -> Settings:

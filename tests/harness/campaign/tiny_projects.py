@@ -56,7 +56,7 @@ class Project:
         (folder / "seeds").touch()
         self.name = "tiny"
         """The folder of the last campaign."""
-        (self.folder / ".gitignore").write_text("runs\nbin\nbuilt.py\nserver\n__pycache__\n")
+        (self.folder / ".gitignore").write_text("runs\nbin\nbuilt.py\nserver\n!server/\n__pycache__\n")
         self.git("init", "--quiet", "--initial-branch", "main")
         self.configure(nightly=campaign, pull_request=campaign)
         self.commit("Begin", defects)
