@@ -33,6 +33,7 @@ from sunder.harness.campaign.parts import (
 )
 from sunder.harness.campaign.records import Hashes, Started
 from sunder.harness.campaign.source import Source, list_ignored, read_source
+from sunder.harness.common import masking, secret_hashes
 from sunder.harness.config.settings import Settings
 from sunder.harness.results.environment import DIRTY
 from sunder.harness.worlds.containers import compose
@@ -202,6 +203,9 @@ def _list_changes(then: Hashes, now: Hashes) -> Iterator[str]:
             digest == now.hashes.get(name)
             or digest in now.image_ids
             or name in built
+            or (
+                _has_same_source(then, now) and not secret_hashes.are_comparable(digest, now.hashes.get(name))
+            )
             # Runners update their libraries and tools. That fixes no database that they have not installed.
             or (_is_of_runner(name, now) and _brings_database(then, built))
             or name in _list_aliases(then)
@@ -246,7 +250,7 @@ def _complete(build: Hashes, started: Started) -> Hashes:
 
 def hash_options(configurations: Iterable[Settings]) -> tuple[str, ...]:
     def describe(settings: Settings) -> str:
-        options = {name: str(value) for name, value in settings.options if not compose.is_secret(name)}
+        options = masking.omit_secrets({name: str(value) for name, value in settings.options})
         # The content of a file is a part, and its folder depends on the machine.
         named = {name: Path(text).name if os.path.isabs(text) else text for name, text in options.items()}
         return repr((settings.system, sorted(named.items())))
@@ -256,9 +260,7 @@ def hash_options(configurations: Iterable[Settings]) -> tuple[str, ...]:
 
 def _select_settings(variables: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables that choose what is built. A new password or another runner makes no new build."""
-    return {
-        name: v for name, v in variables.items() if not (OF_RUNNER.match(name) or compose.is_secret(name))
-    }
+    return masking.omit_secrets({name: v or "" for name, v in variables.items() if not OF_RUNNER.match(name)})
 
 
 def _list_ignored_inputs(image: Part) -> list[Path]:

@@ -12,7 +12,9 @@ from typing import Any
 import msgspec
 from xxhash import xxh3_64, xxh3_64_hexdigest
 
+from sunder.harness.common import masking, secret_hashes
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.secret_names import is_settings_file
 from sunder.harness.config import plugins
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.own_files import watch_opens
@@ -81,12 +83,25 @@ def read_part(path: Path) -> Part:
     """Hashes a file, or all files in a folder."""
     listed = sorted(path.rglob("*")) if path.is_dir() else [path]
     files = tuple(each for each in listed if each.is_file() and "__pycache__" not in each.parts)
-    digest = xxh3_64()
+    digest, is_blanked = xxh3_64(), False
     for file in files:
         with suppress(OSError), file.open("rb") as content:
+            chunk = content.read(CHUNK_BYTES)
+            blanked = secret_hashes.blank(file, chunk) if file == path or is_settings_file(file) else chunk
+            digest.update(blanked)
+            is_blanked |= blanked != chunk
             while chunk := content.read(CHUNK_BYTES):
                 digest.update(chunk)
-    return Part(digest.hexdigest(), files)
+    return Part(secret_hashes.mark(digest.hexdigest(), is_blanked=is_blanked), files)
+
+
+def _read_node_file(path: str, content: bytes, copied: Iterable[Path]) -> Part:
+    """A database may give the content of a file, and not its path. If it has made the file, that may have secret options."""
+    for file in sorted(copied):
+        if file.stat().st_size == len(content) and file.read_bytes() == content:
+            return read_part(file)
+    blanked = secret_hashes.blank(path, masking.mask_file(content))
+    return Part(secret_hashes.mark(xxh3_64_hexdigest(blanked), is_blanked=blanked != content))
 
 
 def _list_of_nodes(settings: Settings) -> Iterator[tuple[str, Part]]:
@@ -97,11 +112,8 @@ def _list_of_nodes(settings: Settings) -> Iterator[tuple[str, Part]]:
         addresses, opened = dict.fromkeys(test.nodes, "127.0.0.1"), set[Path]()
         with watch_opens(opened):
             program = Programs(RunningCluster(test), world, test.database).build(test.nodes[0], addresses)
-        # A database may give the content of a file, and not its path.
-        copied = {part.digest: part for part in map(read_part, filter(Path.is_file, opened))}
         for path, content in program.files.items():
-            digest = xxh3_64_hexdigest(content)
-            yield path + ON_NODES, copied.get(digest, Part(digest))
+            yield path + ON_NODES, _read_node_file(path, content, filter(Path.is_file, opened))
         yield from ((path + ON_NODES, read_part(tree)) for path, tree in program.trees.items())
 
 

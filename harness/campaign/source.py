@@ -18,7 +18,9 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.harness.campaign.repository import FILE_CLOCK_LAG_S
+from sunder.harness.common import secret_hashes
 from sunder.harness.common.building import git
+from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.results.environment import NO_CODE
 
 NOT_SOURCE = tuple(f":!{each}" for each in NO_CODE)
@@ -182,9 +184,14 @@ def _hash_files(root: Path, names: Collection[str]) -> dict[str, str]:
         '"{}"\n'.format(re.sub(r'["\\]', r"\\\g<0>", each).replace("\n", r"\n")) for each in files
     )
     digests = git(root, "hash-object", "--stdin-paths", text=quoted).split() if files else []
+    texts = links | {name: _read_without_secrets(root / name) for name in files if is_env_file(name)}
     return dict(zip(files, digests, strict=True)) | {
-        name: git(root, "hash-object", "--stdin", text=target) for name, target in links.items()
+        name: git(root, "hash-object", "--stdin", text=text) for name, text in texts.items()
     }
+
+
+def _read_without_secrets(file: Path) -> str:
+    return secret_hashes.blank(file, file.read_bytes()).decode(errors="replace")
 
 
 def _list_files(folder: Path, *words: str) -> list[str]:

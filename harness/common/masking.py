@@ -77,6 +77,11 @@ def add_variables(variables: Mapping[str, object]) -> None:
             add(_find(name, value))
 
 
+def is_secret(name: str, value: str) -> bool:
+    """Whether the whole value of an option or a variable is a secret."""
+    return secret_names.has_value(value) if name.upper() in _declared else secret_names.is_secret(name, value)
+
+
 def has_secret(name: str, value: str) -> bool:
     """Whether an option or a variable is a secret, or contains one."""
     return any(secret_names.has_value(each) for _, each in _find(name, value))
@@ -174,6 +179,12 @@ def mask_data(data: Any) -> Any:
             return data
 
 
+def omit_secrets(variables: Mapping[str, str]) -> dict[str, str]:
+    """Returns the options or variables that are no secrets, with masks for the secrets inside their values."""
+    masked = (mask_data(pair) for pair in variables.items() if not is_secret(pair[0], pair[1] or MASK))
+    return {name: value for name, value in masked if value != MASK}
+
+
 def mask_file(content: bytes) -> bytes:
     """Masks a text, or a binary file such as a program."""
     return mask_binary(content) if b"\0" in content else mask(content)
@@ -202,6 +213,12 @@ def copy_file(source: str | Path, target: str | Path) -> None:
     with open(source, "rb") as old, open(target, "wb") as new:
         while chunk := old.read(CHUNK_BYTES) + old.readline(CHUNK_BYTES):
             new.write(mask_file(chunk))
+    shutil.copymode(source, target)
+
+
+def copy_tree(source: Path, target: Path) -> None:
+    """Copies a folder, and masks its files. Raises OSError."""
+    shutil.copytree(source, target, copy_function=copy_file, dirs_exist_ok=True)
 
 
 def _list_secrets() -> list[_Secret]:

@@ -6,7 +6,7 @@ ring has tokens too. Other words, such as `key`, have many meanings, so the valu
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from pathlib import PurePath
 from urllib.parse import unquote
@@ -33,9 +33,12 @@ _IN_TEXT = re.compile(
     + _VALUE % r"""(?:(?![,;&][\w.-]+=)[^\s"'}])+""" + ")"
 )  # fmt: skip
 _IN_LINE = re.compile(
-    r"""(?m)^[ \t#-]*(?:export +)?["']?(?P<name>[\w.-]+)["']?(?:[ \t]*[=:][ \t]*|[ \t]+(?=\S+[ \t\r]*$))"""
+    r"""(?m)^[\ufeff \t#-]*(?:export +)?["']?(?P<name>[\w.-]+)["']?(?:[ \t]*[=:][ \t]*|[ \t]+(?=\S+[ \t\r]*$))"""
     + _VALUE % r"[^\s{\[|>&*].*?(?=[ \t]+#|[ \t\r]*$)"
 )  # fmt: skip
+_IN_MAPPING = re.compile(
+    r"""(?<!\$)[{,]\s*["']?(?P<name>[\w.-]+)["']?[ \t]*:[ \t]*""" + _VALUE % r"[^\s,{}\[]+(?=\s*[,}])"
+)
 _REFERENCE = re.compile(r"(?<!\$)\$[{(A-Z_]")
 
 SETTINGS_SUFFIXES = (".yaml", ".yml", ".conf", ".cfg", ".cnf", ".ini", ".toml", ".properties", ".json")
@@ -51,7 +54,7 @@ def is_secret(name: str, value: str) -> bool:
     (False, False, False)
     """
     words = _split_words(name)
-    is_credential = is_password(name) or (_CREDENTIAL.search(words) and not _NUMBERS.fullmatch(value))
+    is_credential = _is_password(name) or (_CREDENTIAL.search(words) and not _NUMBERS.fullmatch(value))
     is_likely = _DOUBTFUL.search(words) and not _ABOUT_SECRET.search(words)
     if not (is_credential or (is_likely and _RANDOM.fullmatch(value) and not _NUMBERS.fullmatch(value))):
         return False
@@ -59,8 +62,8 @@ def is_secret(name: str, value: str) -> bool:
     return has_value(value) and not is_path
 
 
-def is_password(name: str) -> bool:
-    return bool(_PASSWORD.search(_split_words(name)))
+def _is_password(name: str) -> bool:
+    return name not in ("PWD", "OLDPWD") and bool(_PASSWORD.search(_split_words(name)))
 
 
 def has_value(text: str) -> bool:
@@ -89,20 +92,37 @@ def find_in_text(text: str) -> Iterator[tuple[str, str]]:
     """
     for login in _LOGIN.finditer(text):
         password = login["password"] or (login["user"] if len(login["user"]) >= 20 else "")
-        if password and not _REFERENCE.search(password):
+        if _is_literal(password):
             yield from (("password", each) for each in dict.fromkeys((unquote(password), password)))
     yield from _select_secrets(_IN_TEXT, text)
 
 
 def find_in_file(text: str) -> Iterator[tuple[str, str]]:
     """Yields the secrets in a file with one setting in each line, such as YAML or `.env`."""
-    yield from find_in_text(text := text.removeprefix("\ufeff"))
+    yield from find_in_text(text)
     yield from _select_secrets(_IN_LINE, text)
+    yield from _select_secrets(_IN_MAPPING, text)
+
+
+def locate(
+    text: str, is_wanted: Callable[[str, str], bool], *, only_quoted: bool = False
+) -> Iterator[tuple[int, int]]:
+    """Yields the start and the end of each secret in a file. In code, only a value in quotes can be one."""
+    yield from (each.span("password") for each in _LOGIN.finditer(text) if _is_literal(each["password"]))
+    for each in (each for pattern in (_IN_TEXT, _IN_LINE, _IN_MAPPING) for each in pattern.finditer(text)):
+        group = next(group for group in ("double", "single", "bare") if each[group] is not None)
+        name, value = (each["name"] or each["flag"]).lstrip("-"), _read_value(each)
+        if not (only_quoted and group == "bare") and is_wanted(name, value) and not _REFERENCE.match(value):
+            yield each.span(group)
+
+
+def _is_literal(password: str | None) -> bool:
+    return bool(password and not _REFERENCE.search(password))
 
 
 def list_assignments(text: str) -> dict[str, str]:
     """Returns all variables of a `.env` file."""
-    return {each["name"]: _read_value(each) for each in _IN_LINE.finditer(text.removeprefix("\ufeff"))}
+    return {each["name"]: _read_value(each) for each in _IN_LINE.finditer(text)}
 
 
 def _select_secrets(assignment: re.Pattern[str], text: str) -> Iterator[tuple[str, str]]:

@@ -27,6 +27,7 @@ import click
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
+from sunder.harness.common import secret_hashes
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import options_of
 from sunder.harness.common.paths import find_copy
@@ -657,9 +658,11 @@ def list_files_by_label() -> dict[str, list[Path]]:
 
 
 def hash_plugins() -> dict[str, str]:
-    """Returns the SHA-256 hash of each plugin's files. For modules and images, the hash is empty text."""
+    """Returns the SHA-256 hash of each plugin's files, without secrets. For modules and images, the hash is empty text."""
     hashes: dict[str, str] = {}
     for label, found in list_files_by_label().items():
         content = b"".join(file.read_bytes() for file in found)
-        hashes[label] = hashlib.sha256(content).hexdigest() if content else ""
+        blanked = b"".join(secret_hashes.blank(file, file.read_bytes()) for file in found)
+        digest = hashlib.sha256(blanked).hexdigest() if content else ""
+        hashes[label] = secret_hashes.mark(digest, is_blanked=blanked != content)
     return hashes

@@ -3,7 +3,6 @@
 The world gets a temporary folder. Its logs are copied while they grow, so a killed run has them too, without secrets.
 """
 
-import shutil
 import threading
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
@@ -36,7 +35,7 @@ def copy_masked(source: Path, target: Path, without: tuple[str, ...] = ()) -> No
     """Copies the files of a folder into another one, and masks them. Raises OSError."""
     for each in (each for each in source.iterdir() if each.name not in without):
         if each.is_dir():
-            shutil.copytree(each, target / each.name, copy_function=masking.copy_file, dirs_exist_ok=True)
+            masking.copy_tree(each, target / each.name)
         else:
             masking.copy_file(each, target / each.name)
 

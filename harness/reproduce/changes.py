@@ -5,6 +5,7 @@ from os.path import basename
 from typing import Any, NamedTuple
 
 from sunder.harness.common import screen
+from sunder.harness.common.secret_hashes import are_comparable
 from sunder.harness.common.wording import join_items
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import find_world
@@ -105,7 +106,9 @@ def note_changes(source: Input) -> None:
     if planted is not None and then and then.get("digest") != planted.digest:
         changed.append(f"the planted bug {planted.planted_bug}")
     recorded: dict[str, str] = environment.get("plugins", {})
-    changed += [name for name, now in plugins.hash_plugins().items() if recorded.get(name, now) != now]
+    for name, now in plugins.hash_plugins().items():
+        if recorded.get(name, now) != now and are_comparable(recorded[name], now):
+            changed.append(name)
     for name in changed:
         screen.note(f"{name} was changed since this run, so results may differ")
     for change in list_code_changes(source):
@@ -152,6 +155,8 @@ def compare_inputs(then: Mapping[str, Any], now: Mapping[str, Any]) -> InputChan
     found = InputChanges([], [])
     for name, digest in new.items() if old else ():
         if digest == old.get(name) or (name not in old and digest in gone.values()):
+            continue
+        if name in old and not are_comparable(old[name], digest):
             continue
         if name in old:
             is_comparable = old_names.get(name, new_names.get(name)) == new_names.get(name)

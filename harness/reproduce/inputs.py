@@ -316,6 +316,7 @@ def _choose_settings(source: Input, world: str, own: Mapping[str, Any]) -> Setti
     configuration.check_world_settings(settings)
     test = make_test(settings, source.schedule)
     secrets.require_variables(test, source.environment.get(secrets.VARIABLES, ()))
+    secrets.require_in_files([*plugins.list_test_files(), *map(Path, filter(None, [settings.compose]))])
     secrets.add_secrets(test)
     for problem in chain(test.world.problems(test), test.world.missing(test.database)):
         raise UsageError(problem)

@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from sunder.harness.common import screen
+from sunder.harness.common import masking, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
@@ -338,7 +338,7 @@ def count_test_attempts(before: Rate) -> int:
 
 def make_key(*build: object) -> str:
     """Returns the `key` of a series from all that describes its build. Another sunder gives another key."""
-    return sha256(repr((environment.build().source, build)).encode()).hexdigest()[:16]
+    return sha256(masking.mask(repr((environment.build().source, build))).encode()).hexdigest()[:16]
 
 
 def _make_stamp(run: Path, world: str) -> str:

@@ -29,6 +29,7 @@ def address(text: object) -> str:
         good = False
     if not good or any(c.isspace() for c in str(text)):
         raise UsageError("the webhook is not a URL: write one such as https://chat.example.org/hooks/1234")
+    masking.add([("webhook", str(text))])  # a suggested command may repeat it
     return str(text)
 
 

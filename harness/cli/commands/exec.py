@@ -17,7 +17,7 @@ import click
 from msgspec.structs import replace
 
 from sunder.harness.cli.options import count_option, option, with_debugger, with_workers, writing
-from sunder.harness.common import exits, processes, progress, scratch, screen
+from sunder.harness.common import exits, masking, processes, progress, scratch, screen
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.reproduce import debuggers
@@ -147,7 +147,7 @@ class Report:
             return
         (self.failed if attempt.has_failed else self.refused).append(attempt.seed)
         is_shown = attempt.seed == min(self.failed or self.refused)
-        output = (attempt.folder / OUTPUT).read_bytes()
+        output = masking.mask_file((attempt.folder / OUTPUT).read_bytes())
         kept = (
             self._keep(attempt) if attempt.has_failed and (is_shown or len(self.failed) <= KEPT_MAX) else []
         )
@@ -188,8 +188,9 @@ class Report:
         names = (f"seed-{attempt.seed}" + (f"-{number}" if number > 1 else "") for number in count(1))
         with writing(folder := next(self.out / each for each in names if not (self.out / each).exists())):
             folder.mkdir(parents=True)
-            for name in (FILES, OUTPUT) if self.attempts.seeds[1:] else (FILES,):
-                shutil.move(attempt.folder / name, folder / name)
+            shutil.move(attempt.folder / FILES, folder / FILES)
+            if self.attempts.seeds[1:]:
+                masking.copy_file(attempt.folder / OUTPUT, folder / OUTPUT)
         is_seen = folder.resolve().is_relative_to(Path.cwd())
         warning = (
             " The command can see that folder, so move it away before you repeat the seed." if is_seen else ""

@@ -1,9 +1,10 @@
 """Finds the secrets of a test before it runs, so that they are masked in all that it records (common/masking.py)."""
 
 import os
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
+from pathlib import Path
 
-from sunder.harness.common import masking
+from sunder.harness.common import masking, secret_names
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.core.spec.database import list_options
@@ -47,6 +48,18 @@ def require_variables(test: Test, names: Collection[str]) -> None:
             raise UsageError(
                 f"the variable {name} is secret, so sunder has not saved its value: set it again, in your shell or in .env"
             )
+
+
+def require_in_files(files: Iterable[Path]) -> None:
+    """Raises UsageError if a file of the test is the copy from a run, and still has a mask in the place of a secret."""
+    for file in files:
+        text = masking.read_settings(file)
+        for start, end in secret_names.locate(text, masking.is_secret, only_quoted=file.suffix == ".py"):
+            if text[start:end] == masking.MASK:
+                line = text.count("\n", 0, start) + 1
+                raise UsageError(
+                    f"{os.path.relpath(file)}, line {line}, has {masking.MASK} in the place of a secret: write its value there"
+                )
 
 
 def require_options(options: Mapping[str, object]) -> None:

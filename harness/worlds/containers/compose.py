@@ -238,28 +238,3 @@ def is_interface(source: Path) -> bool:
     if source.is_socket() or (services and any(each.is_socket() for each in source.glob("*"))):
         return True
     return f"{source}/".startswith(("/dev/", "/proc/", "/sys/")) and Path("/dev/shm") not in source.parents
-
-
-_VARIABLE = re.compile(r"\$(?:\$|\{?(\w+))")
-_SECRET = re.compile("PASS|PWD|SECRET|TOKEN|KEY|CREDENTIAL|AUTH|PRIVATE", re.IGNORECASE)
-_LOGIN = re.compile(r"://[^/\s]*@")
-"""Finds a user name or password in an address, such as `postgres://me:secret@db`."""
-
-
-def is_secret(name: str) -> bool:
-    """Whether a variable or an option is named like a secret."""
-    return bool(_SECRET.search(name))
-
-
-def chosen_variables(path: Path) -> dict[str, str]:
-    """Returns the variables of the user's environment that the file uses, such as the version of an image.
-
-    Leaves out those that may contain a secret.
-    """
-    try:
-        found = _VARIABLE.findall(path.read_text())
-    except (OSError, UnicodeDecodeError):
-        return {}
-    names = sorted({*found, "COMPOSE_PROFILES"} & os.environ.keys())
-    chosen = {name: os.environ[name] for name in names if not is_secret(name)}
-    return {name: value for name, value in chosen.items() if not _LOGIN.search(value)}

@@ -11,6 +11,7 @@ from typing import Any, cast
 
 import msgspec
 
+from sunder.harness.common import masking
 from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
@@ -88,6 +89,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
             raise UsageError(
                 f"{self.called}: the environment has no {self.password_variable}: set it to the password of {self.user}"
             )
+        masking.add([(self.password_variable, environment[self.password_variable])])
         return environment[self.password_variable]
 
 

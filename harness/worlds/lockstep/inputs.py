@@ -14,7 +14,7 @@ from msgspec.json import encode
 from msgspec.structs import replace
 from xxhash import xxh3_64_hexdigest
 
-from sunder.harness.common import masking, own_code
+from sunder.harness.common import masking, own_code, secret_hashes
 from sunder.harness.planted_bugs.apply import FROZEN
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.lockstep import BYTECODE, End
@@ -56,11 +56,19 @@ def list_variables() -> dict[str, str]:
 def summarize(end: End) -> dict[str, str]:
     """Returns a hash for each input by its name. A Python package is one input, and so are sunder and a folder of jars."""
     found = {group: _hash_set({digest for _, digest in files}) for group, files in _group_files(end).items()}
-    # Secrets stay out of all hashes, because they could be guessed from them.
-    variables = masking.mask_data(list_variables())
-    found["the environment variables"] = sha256(repr(variables).encode()).hexdigest()[:16]
+    found |= {name: digest for name in found if (digest := _hash_without_secrets(Path(name)))}
+    variables = masking.mask_data(given := list_variables())
+    digest = sha256(repr(variables).encode()).hexdigest()[:16]
+    found["the environment variables"] = secret_hashes.mark(digest, is_blanked=variables != given)
     found["the kernel"] = os.uname().release
     return found if end.hides_processor else found | {"the processor": _read_processor()}
+
+
+def _hash_without_secrets(file: Path) -> str:
+    """Returns "" unless this is a file with a secret."""
+    content = masking.read_settings(file).encode()
+    blanked = secret_hashes.blank(file, content)
+    return "" if blanked == content else secret_hashes.mark(xxh3_64_hexdigest(blanked), is_blanked=True)
 
 
 def summarize_names(end: End) -> dict[str, str]:
@@ -98,7 +106,8 @@ def hash_services(blueprints: Mapping[str, Blueprint | None]) -> dict[str, str]:
 
 
 def _hash_service(blueprint: Blueprint) -> str:
-    return sha256(encode(masking.mask_data(to_builtins(blueprint, builtin_types=[bytes])))).hexdigest()[:16]
+    masked = encode(masking.mask_data(to_builtins(blueprint, builtin_types=[bytes])))
+    return secret_hashes.mark(sha256(masked).hexdigest()[:16], is_blanked=masked != encode(blueprint))
 
 
 @cache

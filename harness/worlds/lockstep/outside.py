@@ -93,9 +93,7 @@ def record(
             if folder is not None:
                 with suppress(OSError):  # the controller has copied the logs only if they had an alarm
                     logs = exchange / "shared" / messages.RUN / run_files.NODES
-                    shutil.copytree(
-                        logs, folder / run_files.NODES, copy_function=masking.copy_file, dirs_exist_ok=True
-                    )
+                    masking.copy_tree(logs, folder / run_files.NODES)
             raise
         is_saved = save_history()
         if folder is not None:

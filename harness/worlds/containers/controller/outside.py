@@ -16,7 +16,7 @@ import docker.errors
 import docker.types
 import msgspec
 
-from sunder.harness.common import own_code, processes, scratch, screen
+from sunder.harness.common import masking, own_code, processes, scratch, screen
 from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
@@ -239,7 +239,7 @@ def _follow(stream: IO[bytes], tell: Callable[[Event], object]) -> None:
     rest = b""
     for number, content in read_frames(stream):
         if number != STANDARD_OUTPUT:
-            sys.stderr.write(content.decode(errors="replace"))
+            sys.stderr.write(masking.mask(content).decode(errors="replace"))
             continue
         *lines, rest = (rest + content).split(b"\n")
         for line in lines:
