@@ -6,12 +6,13 @@ import signal
 import pytest
 from browser import browser, page
 from hypothesis import settings
+from webhooks import webhook
 from worlds import lent, play, stage
 
 from examples import FRESH
 from sunder.harness.common import masking
 
-__all__ = ["browser", "lent", "page", "play", "stage"]  # fixtures for every test
+__all__ = ["browser", "lent", "page", "play", "stage", "webhook"]  # fixtures for every test
 
 # A test must not fail because the machine is slow, so Hypothesis gets no deadline.
 settings.register_profile("sunder", deadline=None, derandomize=not FRESH)

@@ -23,6 +23,7 @@ from sunder.harness.campaign import (
     hashes,
     regression_commits,
     render,
+    saved_secrets,
     self_test,
     small_runs,
 )
@@ -99,7 +100,9 @@ class Campaign:
         Raises UsageError if the last one has tested another build.
         """
         evidence.restore_copies(self.log)
+        saved_secrets.add_secrets(self.plan.configurations, self.log.records)
         self._judge_begun_jobs()
+        self.log.records = saved_secrets.restore(self.log.records, self.plan.configurations)
         started = self.plan.describe(_now(), secrets.randbelow(SEEDS))
         started = replace(started, self_test=(sabotages := self_test.make_plan(self.plan)))
         self.identity = hashes.Identity(self.plan.configurations, source)

@@ -24,7 +24,7 @@ from sunder.harness.campaign import notes, renames
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.migrations import migrate_job, migrate_record
 from sunder.harness.campaign.records import AnyRecord, Outcome, Record, Sabotaged, Started
-from sunder.harness.common import run_locks
+from sunder.harness.common import masking, run_locks
 from sunder.harness.common.errors import MachineProblem, UsageError, advise_on_access
 from sunder.history.stored import without_gc
 from sunder.history.versions import CAMPAIGN_LOG, Stamp
@@ -258,7 +258,7 @@ def _encode_pack(contents: Sequence[msgspec.Raw]) -> bytes:
 
 def _encode(value: AnyRecord | Job) -> bytes:
     """Each record and each job has its own version, because any later release may append to a log."""
-    return msgspec.msgpack.encode(CAMPAIGN_LOG.stamp(value))
+    return msgspec.msgpack.encode(masking.mask_data(CAMPAIGN_LOG.stamp(value)))
 
 
 def _decode(

@@ -84,7 +84,7 @@ def is_secret(name: str, value: str) -> bool:
 
 def has_secret(name: str, value: str) -> bool:
     """Whether an option or a variable is a secret, or contains one."""
-    return any(secret_names.has_value(each) for _, each in _find(name, value))
+    return mask(value) != value or any(secret_names.has_value(each) for _, each in _find(name, value))
 
 
 def _find(name: str, value: str) -> Iterable[tuple[str, str]]:

@@ -44,7 +44,7 @@ def list_secret_variables(test: Test) -> list[str]:
 def require_variables(test: Test, names: Collection[str]) -> None:
     """Raises UsageError if the nodes still need one of these secret variables, and it has no value."""
     for name, value in test.world.list_variables(test.database).items():
-        if name in names and not value:
+        if name in names and (not value or masking.MASK in value):
             raise UsageError(
                 f"the variable {name} is secret, so sunder has not saved its value: set it again, in your shell or in .env"
             )

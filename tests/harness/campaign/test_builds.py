@@ -50,6 +50,8 @@ def list_same(*campaigns: list[Hashes], **first: Any) -> set[int]:
         (build("1", "a"), build("2", "a", built=()), True),
         (build("1", "a", built=()), build("2", "a", built=()), False),
         (build("1", "a"), build("1", "a", options=("other",)), False),
+        (build("1", "a", more={"db.env": "1"}), build("1", "a", more={"db.env": "2*"}), True),
+        (build("1", "a", more={"db.env": "1*"}), build("1", "a", more={"db.env": "2*"}), False),
         (build("several", "a"), build("2", "a"), False),
         (build("1", "a", more={"release": "1"}), build("2", "a", more={"release": "2"}), False),
         (build("1", "a", more={"/opt/db": "1"}), build("2", "a", more={"/opt/db": "2"}), False),
@@ -139,6 +141,14 @@ def test_another_clone_has_the_same_source_unless_code_has_changed(
     runners: Runners, change: str, is_same: bool
 ) -> None:
     assert (1 in list_same(runners.night("a"), runners.night("b", before=change))) == is_same
+
+
+def test_a_rotated_secret_makes_no_new_build(runners: Runners) -> None:
+    first, rotated, changed = (
+        runners.night(f"clone{i}", before=f"echo 'PASSWORD={password}\nMODE={mode}' >prod.env")
+        for i, (password, mode) in enumerate(("ax", "bx", "ay"))
+    )
+    assert (list_same(first, rotated), list_same(first, changed)) == ({1, 2}, {2})
 
 
 def test_committing_the_tested_changes_makes_no_new_build(runners: Runners) -> None:

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import json
 import shlex
-import threading
-from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -14,23 +10,6 @@ import pytest
 from dask_machines import SLOW_NETWORK, machines
 from tiny_projects import CALM, KILLS, POWER_LOSSES, Project, finish
 from waiting import wait_for
-
-
-@pytest.fixture
-def webhook() -> Iterator[tuple[str, list[Any]]]:
-    """The address of a server, and the bodies that it has got."""
-    bodies: list[Any] = []
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_POST(self) -> None:
-            bodies.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-            self.send_response(200)
-            self.end_headers()
-
-    with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        yield f"http://127.0.0.1:{server.server_port}/secret", bodies
-        server.shutdown()
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from urllib.parse import quote, quote_plus
 import msgspec
 import pytest
 
-from sunder.harness.common import masking, secret_names
+from sunder.harness.common import masking, secret_hashes, secret_names
 from sunder.harness.common.masking import MASK, mask
 from sunder.history.limits import short
 
@@ -111,3 +111,20 @@ def test_the_choices_of_an_option_are_never_masked():
     masking.add_choices(["keyring-v2"])
     masking.add_variables({"SECRET": "keyring-v2"})
     assert masking.mask_data({"SECRET": "keyring-v2"}) == {"SECRET": "keyring-v2"}
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("prod.env", "\ufeffDB_PASSWORD=%s\r\nNODES=%d\r\n"),
+        ("sunder.yaml", "options: {api_token: %s, tokens: %d}\n"),
+        ("compose.yml", "url: redis://me:%s@db:%d\n"),
+        ("db.json", '{"password":"%s","port":%d}'),
+        ("client.py", "connect(password='%s')\ntoken = ring[%d]\n"),
+    ],
+)
+def test_a_hash_covers_all_of_a_file_but_its_secrets(name, text):
+    first, rotated, changed = (
+        secret_hashes.blank(name, (text % each).encode()) for each in (("a", 1), ("zq1", 1), ("a", 2))
+    )
+    assert first == rotated == (text % (MASK, 1)).encode() != changed

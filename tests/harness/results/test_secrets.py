@@ -3,6 +3,7 @@
 import base64
 import gzip
 import io
+import json
 import re
 import shutil
 import sqlite3
@@ -10,16 +11,26 @@ import tarfile
 import zipfile
 import zlib
 from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
-from commands import TESTS, python
+from commands import TESTS, python, refused, run_tests
+from containers import needs_compose, node_image
 from waiting import wait_for
 
+from sunder.harness.campaign import saved_secrets
+from sunder.harness.campaign.hashes import hash_options
+from sunder.harness.campaign.job import Job
+from sunder.harness.campaign.log import open_log
+from sunder.harness.campaign.records import Outcome
 from sunder.harness.common import masking
+from sunder.harness.config.settings import Settings
 from sunder.harness.core import private_folder
+from sunder.harness.results import run_folder
 
 MARK = b"zq9"
 """Each part of each secret has these letters, so that no quoting hides it from the test."""
+LEAK = re.compile(rb"%s(?:-|[a-d]\b).{0,20}" % MARK)
 OPTION = "--option=api_token=zq9a'zq9b\"zq9c&<zq9d>"
 
 PROJECT = """\
@@ -53,6 +64,49 @@ CHATTY = """
 import os
 """
 
+COMPOSED = """\
+name: tiny
+build: cc -static -O1 -DFORGETS=7 -o server server.c talk.c
+client: client.py
+compose: compose.yaml
+options: {api_token: none}
+secrets: [LICENCE]
+port: 8000
+timing: {election: 100ms}
+defaults: {time: 1s, rate: 50, nemesis: none}
+"""
+COMPOSE = """\
+name: sunder-test-secrets
+services:
+  db:
+    build: .
+    command: [/server, /]
+    env_file: db.env
+    environment:
+      DB_PASSWORD: zq9-in-compose
+      SOURCE: redis://me:zq9-in-url@db
+      LICENCE: zq9-declared
+      TOKEN: ${API_TOKEN}
+      ADMIN_PASSWORD: ${VOUCHER}
+      PEER_SECRET: ${PEER_SECRET}
+      MODE: ${MODE}
+      NUM_TOKENS: 256
+      AUTH: none
+"""
+COMPOSE_FLAG = "--compose=compose.yaml"
+TALK = r"""
+#include <stdio.h>
+#include <string.h>
+__attribute__((constructor)) void talk(int argc, char **argv, char **each) {
+  for (; *each; each++) dprintf(1, "%.*s is %s\n", (int)strcspn(*each, "="), *each, strchr(*each, '=') + 1);
+}
+"""
+
+HISTORY = b"""{"name":"test","workload":"register","nodes":["n1"]}
+{"index":1,"type":"invoke","f":"write","key":"k1","value":1,"node":"n1","time":100000}
+{"index":2,"type":"ok","f":"read","key":"k1","value":"1","meta":{"password":1}}
+"""
+
 
 def unpack(content):
     """Yields the content, and all that is packed into it."""
@@ -84,41 +138,133 @@ def read_all(file):
 
 
 def find_leaks(*paths):
-    pattern = re.compile(rb".{0,40}%s(?:-|[a-d]\b).{0,20}" % MARK)
     files = [file for path in paths for file in (path, *path.rglob("*")) if file.is_file()]
     texts = ((file, text) for file in files for text in (bytes(file), *read_all(file)) if MARK in text)
-    return {file.name: found[0] for file, text in texts if (found := pattern.search(text))}
+    return {file.name: found[0] for file, text in texts if (found := LEAK.search(text))}
+
+
+def make_project(folder, project):
+    """Returns a function that runs a command there, and checks its exit code and that it prints no secret."""
+    shutil.copytree(TESTS / "harness/campaign/tiny_c", folder, dirs_exist_ok=True)
+    (folder / "sunder.yaml").write_text(project)
+    (folder / "client.py").write_text((folder / "client.py").read_text() + CHATTY)
+
+    def sunder(*words, code, **variables):
+        done = python("-m", "sunder", *words, at=folder, CLIENT_SECRET="zq9-of-shell", **variables)
+        assert done.returncode == code and not LEAK.search((done.stdout + done.stderr).encode()), done
+        return " ".join((done.stdout + done.stderr).split())
+
+    return sunder
 
 
 @pytest.mark.nightly
-def test_no_file_or_message_has_a_secret_and_the_run_repeats_when_it_is_given_again(tmp_path):
-    shutil.copytree(TESTS / "harness/campaign/tiny_c", tmp_path, dirs_exist_ok=True)
-    (tmp_path / "sunder.yaml").write_text(PROJECT)
+def test_no_file_or_message_has_a_secret_and_the_run_repeats_when_it_is_given_again(tmp_path, webhook):
+    sunder, (address, bodies) = make_project(tmp_path, PROJECT), webhook
     (tmp_path / "prod.env").write_text("ADMIN_PASSWORD=zq9-from-file\n")
-    (tmp_path / "client.py").write_text((tmp_path / "client.py").read_text() + CHATTY)
 
-    def sunder(*words, code):
-        done = python("-m", "sunder", *words, at=tmp_path, CLIENT_SECRET="zq9-of-shell")
-        assert done.returncode == code and MARK.decode() not in done.stdout + done.stderr, done
-        return done.stdout + done.stderr
-
-    sunder("campaign", OPTION, "--workers=1", code=1)
+    sunder("campaign", OPTION, "--workers=1", f"--webhook={address}", code=1)
+    assert "api_token=MASKED" in str(bodies) and not LEAK.search(str(bodies).encode())
     run = (tmp_path / "runs/tiny/latest").resolve()
     log = (run / "nodes/n1.log").read_text()
     assert "MASKED postgres://me:MASKED@db/x MASKED MASKED\n256 postgres\n" in log
     assert b"denied: 'MASKED' MASKED" in gzip.decompress((run / "history.jsonl.gz").read_bytes())
     assert "DB_USER: postgres\n  DB_PASSWORD: MASKED\n" in (run / "client/sunder.yaml.txt").read_text()
 
-    assert "option api_token, which is secret: give its value with --option api_token=" in sunder(
-        "replay", run, code=254
-    )
+    assert "is secret: give its value with --option api_token=" in sunder("replay", run, code=254)
     assert "give it again" in sunder("replay", run, "--option=api_token=MASKED", code=254)
     assert "byte for byte" in sunder("replay", run, OPTION, code=0)
     sunder("report", run, "--pcap", "runs/traffic.pcap", code=0)
     sunder("capsule", run, "-o", "runs/run.sunder", code=0)
-
     assert not [name for name in zipfile.ZipFile(tmp_path / "runs/run.sunder").namelist() if ".env" in name]
+
+    sunder("shrink", run, OPTION, "--budget=10s", "--emit=runs/test_it.py", code=0)
+    assert "set the variable SUNDER_OPTIONS" in run_tests("runs/test_it.py", at=tmp_path).stdout
     assert find_leaks(tmp_path / "runs") == {}
+
+    shutil.copy(run / "client/sunder.yaml.txt", tmp_path / "sunder.yaml")
+    assert "sunder.yaml, line 8, has MASKED in the place" in sunder("replay", run, OPTION, code=254)
+
+
+@pytest.mark.nightly
+def test_rotated_secrets_keep_the_build_its_entries_and_their_mutes(tmp_path):
+    sunder = make_project(tmp_path, PROJECT)
+    (tmp_path / "prod.env").write_text("ADMIN_PASSWORD=zq9-from-file\n")
+    sunder("campaign", OPTION, "--workers=1", code=1)
+    before = sunder("bugs", code=0)
+
+    (tmp_path / "prod.env").write_text("ADMIN_PASSWORD=zq9-rotated-in-file\n")
+    (tmp_path / "sunder.yaml").write_text(PROJECT.replace("zq9-", "zq9-rotated-"))
+    rotated = "--option=api_token=zq9-rotated"
+    assert "changed" not in sunder("campaign", rotated, "--workers=1", "--resume", code=1)
+    assert sunder("bugs", code=0) == before
+
+    entries = json.loads((tmp_path / "runs/tiny/summary.json").read_text())["bugs"]
+    sunder("bugs", *(each["id"] for each in entries), "--mute", code=0)
+    sunder("campaign", "--option=api_token=zq9-third", "--workers=1", "--resume", code=0)
+    assert find_leaks(tmp_path / "runs", *tmp_path.glob("*.bugs.json")) == {}
+
+
+@pytest.mark.docker
+@pytest.mark.nightly
+@needs_compose
+@pytest.mark.parametrize("world", ["docker", "lockstep"])
+def test_no_secret_of_a_compose_project_is_written(tmp_path, world):
+    sunder = make_project(tmp_path, COMPOSED)
+    files = {"compose.yaml": COMPOSE, "Dockerfile": "FROM scratch\nCOPY server /\n", "talk.c": TALK}
+    files |= {
+        ".env": "VOUCHER='zq9-of dot env'\r\nMODE=careful\r\n",
+        "db.env": "ROOT_TOKEN=zq9-of-env-file\n",
+    }
+    for name, content in files.items():
+        (tmp_path / name).write_text(content)
+    node_image()
+    shell = {"PEER_SECRET": "zq9-interpolated"}
+
+    said = sunder("run", OPTION, f"--world={world}", code=1, **shell)
+    run = (tmp_path / "runs/latest").resolve()
+    lines = (run / "nodes/db.log").read_text()
+    for name in ("DB_PASSWORD", "TOKEN", "ADMIN_PASSWORD", "ROOT_TOKEN", "PEER_SECRET", "LICENCE"):
+        assert f"{name} is MASKED\n" in lines
+    for line in ("MODE is careful", "NUM_TOKENS is 256", "AUTH is none", "is redis://me:MASKED@db"):
+        assert f"{line}\n" in lines
+    assert "sunder-private" not in said
+
+    assert "the variable PEER_SECRET is secret" in sunder("replay", run, OPTION, COMPOSE_FLAG, code=254)
+    sunder("replay", run, OPTION, COMPOSE_FLAG, code=0, **shell)
+    sunder("capsule", run, "-o", "runs/run.sunder", code=0)
+    assert find_leaks(tmp_path / "runs") == {}
+
+
+def test_the_log_has_masks_and_a_campaign_puts_the_given_values_back(tmp_path):
+    old, new = (Settings(options=(("api_token", each), ("tokens", 256))) for each in ("zq9-old", "zq9-new"))
+    masking.add_variables(dict(old.options))
+    with open_log(tmp_path) as log:
+        log.begin(Job(settings=old))
+        log.append(Outcome(configuration="", settings=old, verdict=None, message="zq9-old!"))
+    assert find_leaks(tmp_path) == {}
+
+    masking.forget()
+    masking.add_variables(dict(new.options))
+    with open_log(tmp_path) as log:
+        (outcome,) = saved_secrets.restore(log.records, [new])
+    assert (outcome.settings, outcome.message) == (new, "MASKED!")
+    assert hash_options([old]) == hash_options([new]) != hash_options([Settings(options=(("tokens", 1),))])
+
+
+@pytest.mark.parametrize("secret", ["1", "test", "k1", "ok", "invoke", "value", "n1", "100000", "register"])
+def test_a_password_that_occurs_in_a_history_changes_nothing_there(secret):
+    history = HISTORY
+    assert secret.encode() in history
+    masking.add_variables({"PASSWORD": secret})
+    assert masking.has_secrets() and masking.mask(history) == history
+
+
+def test_a_secret_of_the_shell_is_masked_in_messages_and_files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("DEPLOY_TOKEN", "zq9-of-shell")
+    assert "'MASKED'" in refused(["run", "--workload", "zq9-of-shell"])
+    run_folder.write_file(Path("page.html"), "<b>zq9-of-shell</b>")
+    assert Path("page.html").read_text() == "<b>MASKED</b>"
 
 
 def test_the_logs_of_a_killed_run_are_masked_already(tmp_path, monkeypatch):
