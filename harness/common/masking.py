@@ -172,7 +172,8 @@ def mask_data(data: Any) -> Any:
         case dict():
             return dict(map(mask_data, cast("dict[Any, Any]", data).items()))
         case [str(name), str(value)] if value in _known and name in _known[value].names:
-            return type(data)((name, value if value in _choices else MASK))  # pyright: ignore[reportUnknownArgumentType, reportUnknownVariableType]
+            pair = name, value if value in _choices else MASK
+            return [*pair] if isinstance(data, list) else pair
         case list() | tuple():
             return type(data)(map(mask_data, data))  # pyright: ignore[reportUnknownArgumentType, reportUnknownVariableType]
         case _:

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from commands import TESTS, python, refused, run_tests
 from containers import needs_compose, node_image
+from tiny_projects import KILLS, POWER_LOSSES, Project
 from waiting import wait_for
 
 from sunder.harness.campaign import saved_secrets
@@ -176,9 +177,6 @@ def test_no_file_or_message_has_a_secret_and_the_run_repeats_when_it_is_given_ag
     sunder("report", run, "--pcap", "runs/traffic.pcap", code=0)
     sunder("capsule", run, "-o", "runs/run.sunder", code=0)
     assert not [name for name in zipfile.ZipFile(tmp_path / "runs/run.sunder").namelist() if ".env" in name]
-
-    sunder("shrink", run, OPTION, "--budget=10s", "--emit=runs/test_it.py", code=0)
-    assert "set the variable SUNDER_OPTIONS" in run_tests("runs/test_it.py", at=tmp_path).stdout
     assert find_leaks(tmp_path / "runs") == {}
 
     shutil.copy(run / "client/sunder.yaml.txt", tmp_path / "sunder.yaml")
@@ -200,8 +198,45 @@ def test_rotated_secrets_keep_the_build_its_entries_and_their_mutes(tmp_path):
 
     entries = json.loads((tmp_path / "runs/tiny/summary.json").read_text())["bugs"]
     sunder("bugs", *(each["id"] for each in entries), "--mute", code=0)
-    sunder("campaign", "--option=api_token=zq9-third", "--workers=1", "--resume", code=0)
+    assert "muted" in sunder("campaign", "--option=api_token=zq9-third", "--workers=1", code=2)
     assert find_leaks(tmp_path / "runs", *tmp_path.glob("*.bugs.json")) == {}
+
+
+@pytest.mark.nightly
+def test_a_bug_is_shrunk_traced_and_fixed_while_its_secret_is_rotated(tmp_path):
+    project = Project(tmp_path, "tiny", "", POWER_LOSSES)
+    store = project.folder / "store.py"
+    option = 'licence = sunder.option("unlocks it", "", secret=True)\n    threads ='
+    check = (
+        'assert self.licence.startswith("zq9-")\n        runtime.log(self.licence)\n        return Server('
+    )
+    store.write_text(store.read_text().replace("threads =", option).replace("return Server(", check))
+    project.commit("Need a licence")
+    guilty = project.commit("Write faster", "no-sync")
+    said = project.campaign("--option=licence=zq9-one", code=1).said
+    [bug] = project.entries
+    assert bug["commit"]["id"] == guilty
+
+    small = (project.results / bug["report"]).parent
+    [test] = small.glob("test_*.py")
+    asked, failed = (
+        run_tests(test, at=project.folder, **project.variables, **more).stdout
+        for more in ({}, {"SUNDER_OPTIONS": "licence=zq9-two"})
+    )
+    assert "set the variable SUNDER_OPTIONS to licence=VALUE" in asked and "Lost write" in failed
+    for name in ("replay", "shrink", "explain", "fixed"):
+        assert "--option licence=VALUE" in project.sunder(name, str(small), code=254).said
+    said += project.sunder("explain", str(small), "--option=licence=zq9-two", code=0).said
+
+    project.configure(nightly=KILLS)
+    project.commit("Test only kills")
+    said += project.campaign("--option=licence=zq9-two", code=1).said
+    assert "Its small run still fails" in said and [each["id"] for each in project.entries] == [bug["id"]]
+    project.commit("Sync again", "")
+    words = "fixed", str(small), "--before", guilty, "--variations=3", "--option=licence=zq9-three"
+    said += project.sunder(*words, code=0).said
+    assert "is closed" in said and not LEAK.search((said + failed).encode())
+    assert find_leaks(project.folder / "runs") == {}
 
 
 @pytest.mark.docker
