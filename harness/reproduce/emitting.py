@@ -104,7 +104,7 @@ def write_test(
     reliability = ""
     if settings.world != Settings().world:
         arguments |= {"world": settings.world, "scheduling": find_world(settings.world).scheduling}
-        arguments |= configuration.own_settings(settings)
+    arguments |= configuration.own_settings(settings)
     if rate.times:
         times = series.count_test_attempts(rate)
         reliability = RATE.format(rate=rate, times=times, overlooked=(1 - rate.likely) ** times)

@@ -74,7 +74,7 @@ options: {api_token: none}
 secrets: [LICENCE]
 port: 8000
 timing: {election: 100ms}
-defaults: {time: 1s, rate: 50, nemesis: none}
+defaults: {time: 1s, rate: 50, keys: 2, nemesis: none}
 """
 COMPOSE = """\
 name: sunder-test-secrets
@@ -252,6 +252,10 @@ def test_no_secret_of_a_compose_project_is_written(tmp_path, world):
     }
     for name, content in files.items():
         (tmp_path / name).write_text(content)
+    server = tmp_path / "server.c"  # only one key is lost, so a replay in real time fails in the same way
+    server.write_text(
+        server.read_text().replace("++reads % (FORGETS + !FORGETS) == 0", '!strcmp(row.key, "k1")')
+    )
     node_image()
     shell = {"PEER_SECRET": "zq9-interpolated"}
 
