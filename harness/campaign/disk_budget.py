@@ -12,7 +12,10 @@ from sunder.harness.campaign.render.page import dead_links
 from sunder.harness.common import screen
 
 SLACK_SHARE = 0.1
-"""Each cleaning frees this much more of the budget than it must, so that the next one is not due at once."""
+"""This much of the budget stays free for surprises. A cleaning frees as much again, so that the next is not due at once."""
+
+RECENT_RUNS = 10
+"""A campaign expects that a job takes as much space as the largest of its own, and of this many earlier ones."""
 
 
 class DiskBudget:
@@ -21,41 +24,47 @@ class DiskBudget:
     def __init__(self, plan: Plan, log: Log) -> None:
         self._plan, self._log, self._limit_bytes = plan, log, plan.disk_bytes
         self._slack_bytes = int(SLACK_SHARE * plan.disk_bytes)
-        self._used_bytes = self._written_bytes = self._reserved_bytes = 0
-        """What the last cleaning has left, what tasks have written since, and what the running ones may write."""
-        self._files_bytes = 0
-        """The size of the log, the pages and the summaries after the last cleaning."""
-        self._busy = set[Path]()
+        self._used_bytes = self._files_bytes = 0
+        """What the last cleaning has left: in all, and in the log, the pages and the summaries."""
+        self._written_bytes = self._job_bytes = 0
+        """What tasks have written since, and what one more may write."""
+        self._busy, self._is_full = set[Path](), False
 
     def begin(self) -> None:
         """Makes room for a campaign."""
         dead_links.mend_pages(self._plan.folder)
-        self._clean()
+        runs = sorted(run_tree.read_tree([self._plan.folder], 2).runs, key=lambda each: each.name)
+        self._job_bytes = max(map(run_tree.measure, runs[-RECENT_RUNS:]), default=0)
+        self._clean(self._limit_bytes - 2 * self._slack_bytes)
 
     def watch(self, running: Iterable[str]) -> bool:
         """Takes the folders of the running tasks, and counts those of the tasks that have ended. Returns whether it cleaned."""
         before, self._busy = self._busy, {Path(each) for each in running if each}
-        if not (sizes := [*map(run_tree.measure, before - self._busy)]):
+        if before == self._busy:
             return False
+        sizes = [*map(run_tree.measure, before - self._busy)]
         self._written_bytes += sum(sizes)
-        self._reserved_bytes = max(self._reserved_bytes, max(sizes) * max(len(before), len(self._busy)))
+        self._job_bytes = max([self._job_bytes, *sizes])
         grown = self._written_bytes + run_tree.measure_files(self._plan.folder) - self._files_bytes
-        is_near = self._used_bytes + grown + self._reserved_bytes > self._limit_bytes
-        if is_due := is_near and grown > self._slack_bytes:
-            self._clean()
-        return is_due
+        allowed = self._limit_bytes - self._slack_bytes - self._job_bytes * len(self._busy)
+        if self._used_bytes + grown <= allowed or (self._is_full and grown <= self._slack_bytes):
+            return False
+        self._clean(allowed - self._slack_bytes)
+        return True
 
     def end(self) -> None:
         """Compacts the log, cleans once more, and says so if the budget cannot be kept."""
-        self._reserved_bytes, self._busy = 0, set()
+        self._busy = set()
         retention.compact(retention.OpenCampaign(self._log, self._plan.notes))
-        self._clean()
-        if self._used_bytes > self._limit_bytes:
+        self._clean(self._limit_bytes)
+        if self._is_full:
             said = retention.explain_excess(Path(self._plan.runs), self._used_bytes, self._limit_bytes)
             screen.note(f"{said}: raise the campaign's `disk`, close fixed bugs, or try `sunder prune`")
 
-    def _clean(self) -> None:
+    def _clean(self, target_bytes: int) -> None:
         own = retention.OpenCampaign(self._log, self._plan.notes, self._busy)
-        target = self._limit_bytes - self._slack_bytes - self._reserved_bytes
-        self._used_bytes = retention.clean(Path(self._plan.runs), budget_bytes=target, own=own).used_bytes
+        self._used_bytes = retention.clean(
+            Path(self._plan.runs), budget_bytes=target_bytes, own=own
+        ).used_bytes
         self._written_bytes, self._files_bytes = 0, run_tree.measure_files(self._plan.folder)
+        self._is_full = self._used_bytes > target_bytes

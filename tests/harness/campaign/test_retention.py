@@ -247,6 +247,15 @@ def test_a_campaign_keeps_its_budget_after_each_job_and_leaves_other_runs_alone(
     assert all(each.is_dir() for each in (mine, shrunk, running))
 
 
+def test_a_campaign_makes_room_for_its_first_jobs() -> None:
+    runs = add_night(*[[]] * 10)
+    with log.open_log(FOLDER) as opened:
+        (budget := DiskBudget(make_plan("2MB"), opened)).begin()
+        assert runs[0].is_dir()
+        assert budget.watch(str(FOLDER / f"cart/{each}") for each in range(8))
+    assert measure(RUNS) + 8 * measure(runs[-1]) <= 2_000_000
+
+
 @pytest.mark.parametrize("size", ["500", "much", "-1GB", ""])
 def test_a_budget_needs_a_number_and_a_unit(size: str) -> None:
     assert "write a size with its unit" in refused(["prune", f"--disk={size}"])
