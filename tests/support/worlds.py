@@ -99,6 +99,7 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
     import sunder
     from sunder.databases import Dynamo
     from sunder.harness.worlds.lockstep.controller.machines import Machines, SimulatedNodes
+    from sunder.harness.worlds.lockstep.layers import Layers
     from sunder.harness.worlds.lockstep.roots import plan_on_machine
 
     families = tuple(
@@ -109,7 +110,7 @@ def _start_in_lockstep(folder: Path) -> RealNodes:
         database=Dynamo(), world=sunder.Lockstep(nodes=len(NODES)), workload=CART, faults=faults
     )
     machines = Machines(
-        test, folder, dict.fromkeys(NODES, plan_on_machine((), (), needs_site=True)), Project()
+        test, folder, dict.fromkeys(NODES, plan_on_machine(Layers(), (), (), needs_site=True)), Project()
     )
     return RealNodes(lambda: SimulatedNodes(NODES, program, machines, 1, families=families), families)
 

@@ -31,6 +31,7 @@ from sunder.harness.worlds.containers.world import ContainerWorld
 from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services, stalls
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.history_copy import HistoryCopy
+from sunder.harness.worlds.lockstep.layers import Layers
 from sunder.harness.worlds.lockstep.messages import Event, Job
 from sunder.harness.worlds.nodes.program import SITE
 from sunder.harness.worlds.nodes.programs import Programs
@@ -85,9 +86,11 @@ def record(
                 pass
         return None
 
-    with scratch.folder("lockstep") as exchange:
+    with scratch.folder("lockstep") as exchange, Layers() as layers:
         try:
-            answer, end, job = _ask(world, test, exchange, hear, has_judge=judge is not None, hook=hook)
+            answer, end, job = _ask(
+                world, test, layers, exchange, hear, has_judge=judge is not None, hook=hook
+            )
         except BaseException:
             save_history()
             if folder is not None:
@@ -124,9 +127,14 @@ def record(
 
 def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:
     """Does what `World.try_database` does."""
-    with scratch.folder("lockstep") as exchange:
+    with scratch.folder("lockstep") as exchange, Layers() as layers:
         answer, *_ = _ask(
-            world, test, exchange, lambda step: isinstance(step, tuple) and tell(*step), only_tries=True
+            world,
+            test,
+            layers,
+            exchange,
+            lambda step: isinstance(step, tuple) and tell(*step),
+            only_tries=True,
         )
     return answer.workloads
 
@@ -134,6 +142,7 @@ def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:
 def _ask(
     world: ContainerWorld,
     test: Test,
+    layers: Layers,
     exchange: Path,
     hear: Callable[[Event], object],
     *,
@@ -149,8 +158,8 @@ def _ask(
         test=pack(test),
         project=project,
         classes=classes,
-        blueprints=_plan_nodes(world, test, project, folders),
-        client=_plan_client(test),
+        blueprints=_plan_nodes(world, test, layers, project, folders),
+        client=_plan_client(test, layers),
         variables=inputs.list_variables(),
         folder=os.getcwd(),
         paths=[each for each in map(os.path.abspath, sys.path) if os.path.exists(each)],
@@ -184,26 +193,28 @@ def _ask(
 
 
 def _plan_nodes(
-    world: ContainerWorld, test: Test, project: Project, folders: list[Path]
+    world: ContainerWorld, test: Test, layers: Layers, project: Project, folders: list[Path]
 ) -> dict[str, Blueprint]:
     database = test.database
     if project.services:
-        return services.plan_project(project)
+        return services.plan_project(layers, project)
     if database.image:
-        return dict.fromkeys(test.nodes, services.plan_service({"image": database.image}, project))
+        return dict.fromkeys(test.nodes, services.plan_service(layers, {"image": database.image}, project))
     program = Programs(RunningCluster(test), world, database).build(
         test.nodes[0], dict.fromkeys(test.nodes, "127.0.0.1")
     )
     needs_site = SITE in program.environment.get("PYTHONPATH", "")
-    return dict.fromkeys(test.nodes, roots.plan_on_machine(database.packages, folders, needs_site=needs_site))
+    return dict.fromkeys(
+        test.nodes, roots.plan_on_machine(layers, database.packages, folders, needs_site=needs_site)
+    )
 
 
-def _plan_client(test: Test) -> Blueprint | None:
+def _plan_client(test: Test, layers: Layers) -> Blueprint | None:
     client = test.database.client
     if not (issubclass(client, ClientProgram) and client.image):
         return None
     return services.plan_service(
-        {"image": client.image, "entrypoint": split_command(client.command) or None}, Project()
+        layers, {"image": client.image, "entrypoint": split_command(client.command) or None}, Project()
     )
 
 

@@ -1,16 +1,12 @@
-"""Finds the files of the nodes: on this machine, in Debian packages, or in images. Downloads are kept in a cache."""
+"""Finds the files of the nodes: on this machine, in Debian packages, or in images. layers.py keeps what it unpacks."""
 
 from __future__ import annotations
 
-import hashlib
-import os
 import re
 import shutil
 import sys
 import tempfile
-import time
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -19,41 +15,29 @@ import msgspec
 
 from sunder.harness.common import limits, screen
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.containers.identity import hash_image
 from sunder.harness.worlds.lockstep import user_programs
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
+from sunder.harness.worlds.lockstep.layers import Layer, Layers
 from sunder.harness.worlds.nodes.dependencies import REQUIRED
 from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, SITE
 from sunder.harness.worlds.nodes.programs import PATH, PROGRAMS
-from sunder.lockstep import BYTECODE, Command, Mount, find_cache, mount_machine
+from sunder.lockstep import BYTECODE, Command, Mount, mount_machine
 
 FORMAT = 3
 """Increase this if packages are unpacked in another way, so that the cache gets new layers."""
-DESCRIPTION = "description.json"
 INSTALLED = Path("/var/lib/dpkg/status")
 FIRST_USER = 900
-UNUSED_SECONDS_MAX = 3 * 24 * 3600
-"""An unpacked image that no run has used for this long is deleted, because each build may make another one."""
 
 
-class Layer(msgspec.Struct, frozen=True, kw_only=True):
-    """Describes the files of an image, or those of the packages that this machine lacks."""
-
-    folder: str = ""
-    software: dict[str, str] = {}
-    users: list[str] = []
-    """The users that the installation would have created."""
-    programs: frozenset[str] = frozenset()
-    """The programs of the packages. The user has asked for these, so their PATH does not replace them."""
-    config: dict[str, Any] = {}
-    """The `Config` of an image."""
-
-
-def plan_on_machine(packages: Sequence[str], folders: Iterable[Path], *, needs_site: bool) -> Blueprint:
+def plan_on_machine(
+    layers: Layers, packages: Sequence[str], folders: Iterable[Path], *, needs_site: bool
+) -> Blueprint:
     """Returns a node that has the files of this machine, and these packages. Raises NodeProblem if a download fails.
 
     With `needs_site`, its `python3` is that of sunder, with the packages of the store.
     """
-    layer = _unpack_packages(sorted(packages)) if packages else Layer()
+    layer = _unpack_packages(layers, sorted(packages)) if packages else Layer()
     programs = {
         name: file for name, file in user_programs.find_programs().items() if name not in layer.programs
     }
@@ -114,31 +98,6 @@ def list_users(names: Sequence[str]) -> dict[str, bytes]:
     return files
 
 
-def _cache(kind: str, key: object, fill: Callable[[Path], Layer]) -> Layer:
-    """Returns a layer. Calls `fill` with an empty folder if the cache does not have it yet."""
-    home = find_cache()
-    place = home / f"{kind}-{hashlib.sha256(msgspec.json.encode(key)).hexdigest()[:16]}"
-    with suppress(OSError):  # it may be missing or read-only
-        os.utime(place)
-    if not place.exists():
-        home.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(prefix="unfinished-", dir=home) as temporary:
-            (files := Path(temporary, "layer", "files")).mkdir(parents=True)
-            files.with_name(DESCRIPTION).write_bytes(msgspec.json.encode(fill(files)))
-            _run("chmod", "-R", "u+rwX", files)
-            try:
-                files.parent.rename(place)
-            except OSError:
-                if not place.exists():  # otherwise, another run was faster
-                    raise
-            for old in home.glob("image-*"):
-                with suppress(OSError):  # another run was faster
-                    if old.stat().st_mtime < time.time() - UNUSED_SECONDS_MAX:
-                        old.rename(Path(temporary, old.name))  # so no run finds half of it
-    layer = msgspec.json.decode((place / DESCRIPTION).read_bytes(), type=Layer)
-    return msgspec.structs.replace(layer, folder=str((place / "files").resolve()))
-
-
 def _run(*words: object, folder: Path | None = None) -> str:
     done = limits.output(limits.DOWNLOAD_S, [*map(str, words)], cwd=folder)
     if done.returncode:
@@ -152,7 +111,7 @@ def _run(*words: object, folder: Path | None = None) -> str:
     return done.stdout
 
 
-def _unpack_packages(packages: Sequence[str]) -> Layer:
+def _unpack_packages(layers: Layers, packages: Sequence[str]) -> Layer:
     """Unpacks the packages that this machine lacks. Their installation scripts do not run, because they need root."""
     artifacts, debian = (
         [each for each in packages if ":" in each],
@@ -174,13 +133,15 @@ def _unpack_packages(packages: Sequence[str]) -> Layer:
             fetch_jars(artifacts, downloads)
             shutil.move(downloads / "jars", f"{files}{JARS}")
         layer = _unpack_debian(debian, downloads, files) if debian else Layer()
+        _run("chmod", "-R", "u+rwX", files)
         return msgspec.structs.replace(
             layer,
+            name=" ".join(packages),
             software=layer.software | dict(each.rsplit(":", 1) for each in artifacts),
             programs=layer.programs | {"java"} if artifacts else layer.programs,
         )
 
-    return _cache("packages", [FORMAT, packages, INSTALLED.read_bytes() if debian else b""], fill)
+    return layers.get("packages", [FORMAT, packages, INSTALLED.read_bytes() if debian else b""], fill)
 
 
 def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> Layer:
@@ -219,7 +180,7 @@ def _list_programs(packages: Sequence[str], files: Path) -> frozenset[str]:
     return frozenset(each.name for each in paths if each.parent.name in ("bin", "sbin"))
 
 
-def unpack_image(name: str) -> Layer:
+def unpack_image(layers: Layers, name: str) -> Layer:
     """Returns the files of a local image. Raises NodeProblem if Docker does not have it."""
     import docker.errors
 
@@ -244,6 +205,8 @@ def unpack_image(name: str) -> Layer:
             finally:
                 container.remove(v=True)
             _run("tar", "-xf", archive, "--no-same-owner", "--anchored", "--exclude=dev/*", "-C", files)
-            return Layer(config=image.attrs["Config"])
+            _run("chmod", "-R", "u+rwX", files)
+            return Layer(name=name, config=image.attrs["Config"])
 
-        return msgspec.structs.replace(_cache("image", image.id, fill), software={name: image.id})
+        layer = layers.get("image", hash_image(image.attrs), fill)
+        return msgspec.structs.replace(layer, software={name: image.id})

@@ -13,6 +13,7 @@ from sunder.harness.worlds.containers.compose import Project, Service
 from sunder.harness.worlds.containers.lifecycle import read_health_check
 from sunder.harness.worlds.lockstep import roots
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
+from sunder.harness.worlds.lockstep.layers import Layers
 from sunder.harness.worlds.nodes.programs import PATH
 from sunder.lockstep import Command, Mount
 
@@ -30,7 +31,7 @@ UNMODELLED = (
 """The settings of a service that would change what its programs see. Limits, ports and rights do not."""
 
 
-def plan_project(project: Project) -> dict[str, Blueprint]:
+def plan_project(layers: Layers, project: Project) -> dict[str, Blueprint]:
     """Builds the images of a compose project, and returns a node for each service."""
     for name, service in project.services.items():
         for setting in filter(service.get, UNMODELLED):
@@ -38,12 +39,14 @@ def plan_project(project: Project) -> dict[str, Blueprint]:
                 f"lockstep cannot model `{setting}` of the service {name}: remove it, or use --world docker"
             )
     project = compose.build_images(project)
-    return {name: plan_service(compose.unescape(each), project) for name, each in project.services.items()}
+    return {
+        name: plan_service(layers, compose.unescape(each), project) for name, each in project.services.items()
+    }
 
 
-def plan_service(service: Service, project: Project) -> Blueprint:
+def plan_service(layers: Layers, service: Service, project: Project) -> Blueprint:
     """Returns the node of a service. It needs only an `image`."""
-    layer = roots.unpack_image(service["image"])
+    layer = roots.unpack_image(layers, service["image"])
     image = layer.config
     networks: list[dict[str, Any]] = [each for each in service.get("networks", {}).values() if each]
     has_entrypoint = service.get("entrypoint") is not None
