@@ -23,6 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.harness.campaign.parts import (
+    BASE_OF,
     IMAGE_OF,
     ON_NODES,
     Part,
@@ -191,7 +192,7 @@ def _is_same(then: Hashes, now: Hashes, named: Iterable[str]) -> bool:
     """`named` are the parts that the settings of `now` name. Its runs may read files that earlier ones did not need."""
     if not then.hashes or {*then.options}.isdisjoint(now.options) or any(_list_changes(then, now)):
         return False
-    added = {*named} - then.hashes.keys() - _list_aliases(now)
+    added = {each for each in named if not each.startswith(BASE_OF)} - then.hashes.keys() - _list_aliases(now)
     return added <= {*now.built} if _has_same_source(then, now) else not added
 
 
@@ -209,6 +210,7 @@ def _list_changes(then: Hashes, now: Hashes) -> Iterator[str]:
             # Runners update their libraries and tools. That fixes no database that they have not installed.
             or (_is_of_runner(name, now) and _brings_database(then, built))
             or name in _list_aliases(then)
+            or (name.startswith(BASE_OF) and name not in now.hashes)
         )
         if not is_kept or SEVERAL in (digest, now.hashes.get(name)):
             yield name

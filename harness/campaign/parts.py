@@ -34,6 +34,9 @@ CHUNK_BYTES = 1 << 20
 ON_NODES, IMAGE_OF = " on the nodes", "the image of "
 """The end of the name of a file or folder, and the beginning of the name of an image."""
 
+BASE_OF = "the base image of "
+"""The beginning of the name of the local image on which Compose builds another one."""
+
 
 class Part(msgspec.Struct, frozen=True):
     """A file, a folder or an image that runs in a test."""
@@ -118,7 +121,7 @@ def _list_of_nodes(settings: Settings) -> Iterator[tuple[str, Part]]:
 
 
 def _list_images(world: ContainerWorld, database: Database) -> Iterator[tuple[str, Part]]:
-    from docker.errors import ImageNotFound
+    from docker.errors import APIError, ImageNotFound
 
     from sunder.harness.worlds.containers.engine import open_engine
 
@@ -136,6 +139,10 @@ def _list_images(world: ContainerWorld, database: Database) -> Iterator[tuple[st
                     yield IMAGE_OF + name, _describe_image(found, builds.get(image, {}))
             except ImageNotFound:
                 yield IMAGE_OF + name, Part("")
+        for name, image in images.items():
+            with suppress(APIError):  # BuildKit does not show the images that it has pulled
+                if image in builds and (base := compose.find_base(compose.unescape(builds[image]))):
+                    yield BASE_OF + name, _describe_image(client.api.inspect_image(base), {})
     for name, service in services.items():
         for volume in service.get("volumes", ()):
             source = compose.find_source(volume) if volume.get("read_only") else None
@@ -144,6 +151,13 @@ def _list_images(world: ContainerWorld, database: Database) -> Iterator[tuple[st
 
 
 def _describe_image(image: Mapping[str, Any], build: Mapping[str, Any]) -> Part:
+    from sunder.harness.worlds.containers.image import IMAGE, VERSION_LABEL
+
+    # Each runner builds sunder's own image anew. Images that are built on it inherit its label.
+    is_own = any(each.startswith(f"{IMAGE}:") for each in image.get("RepoTags") or ())
+    version = is_own and dict[str, str](image["Config"].get("Labels") or {}).get(VERSION_LABEL)
     tagged = image.get("Metadata", {}).get("LastTagTime")
     tagged_ns = int(datetime.fromisoformat(tagged).timestamp() * 1e9) if tagged else 0
-    return Part(hash_image(image), image_id=image["Id"], tagged_ns=tagged_ns, build=compose.unescape(build))
+    return Part(
+        version or hash_image(image), image_id=image["Id"], tagged_ns=tagged_ns, build=compose.unescape(build)
+    )

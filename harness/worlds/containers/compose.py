@@ -10,6 +10,7 @@ import subprocess
 from collections.abc import Iterator, Mapping
 from functools import cache, lru_cache
 from pathlib import Path
+from string import Template
 from typing import Any
 from zlib import crc32
 
@@ -206,12 +207,31 @@ def _make_tag(build: Mapping[str, Any]) -> str:
 
 def list_copied(build: Mapping[str, Any]) -> list[str]:
     """Returns the paths and patterns that the Dockerfile of a `build` copies from its context. "." is all of it."""
-    file = Path(build["context"], build.get("dockerfile", "Dockerfile"))
-    text = build.get("dockerfile_inline") or file.read_text(errors="replace")
-    steps = re.findall(r"(?im)^\s*(?:COPY|ADD)\s(?!.*--from=)(.*)", re.sub(r"\\\s*\n", " ", text))
+    steps = re.findall(r"(?im)^\s*(?:COPY|ADD)\s(?!.*--from=)(.*)", _read_dockerfile(build))
     sources = (word for step in steps for word in re.findall(r'[^\s"\[\],]+', step)[:-1])
     paths = (os.path.normpath(f"/{each}").lstrip("/") for each in sources if not each.startswith("--"))
     return [each or "." for each in paths]
+
+
+def find_base(build: Mapping[str, Any]) -> str:
+    """Returns the name of the image on which a `build` ends up, or "" if its Dockerfile names none."""
+    text = _read_dockerfile(build)
+    defaults = dict(reversed(re.findall(r"(?im)^\s*ARG\s+(\w+)=[\"']?([^\s\"']*)", text)))
+    variables = defaults | {name: value for name, value in build.get("args", {}).items() if value}
+    bases, base = dict[str, str](), ""
+    for parent, stage in re.findall(r"(?im)^\s*FROM\s+(?:--\S+\s+)*(\S+)(?:\s+AS\s+(\S+))?", text):
+        name = Template(parent).safe_substitute(variables)
+        base = bases[stage] = bases.get(name, name)
+    return bases.get(build["target"], base) if build.get("target") else base
+
+
+def _read_dockerfile(build: Mapping[str, Any]) -> str:
+    """Returns the Dockerfile with one step on each line, or "" if the context is remote."""
+    file = Path(build["context"], build.get("dockerfile", "Dockerfile"))
+    text = build.get("dockerfile_inline") or (
+        file.read_text("utf-8-sig", "replace") if file.is_file() else ""
+    )
+    return re.sub(r"\\\s*\n", " ", text)
 
 
 def unescape(value: Any) -> Any:

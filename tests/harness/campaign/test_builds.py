@@ -2,22 +2,24 @@
 
 import os
 import subprocess
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from campaign_scenes import day, green, red, summarize
 from msgspec.structs import replace
 from tiny_projects import CALM, Project
 
-from sunder.harness.campaign import hashes
+from sunder.harness.campaign import hashes, parts
 from sunder.harness.campaign.hashes import Builds, Identity
-from sunder.harness.campaign.parts import Part, read_part
+from sunder.harness.campaign.parts import BASE_OF, Part, read_part
 from sunder.harness.campaign.records import Closed, Hashes, Started
 from sunder.harness.campaign.source import watch_build
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.worlds.containers import compose
+from sunder.harness.worlds.containers import compose, engine
 from sunder.harness.worlds.containers.identity import hash_image
 
 SERVER = "server on the nodes"
@@ -65,6 +67,14 @@ def list_same(*campaigns: list[Hashes], **first: Any) -> set[int]:
 )
 def test_only_built_parts_may_differ(then: Hashes, now: Hashes, is_same: bool) -> None:
     assert (1 in list_same([then], [now])) == is_same
+
+
+def test_a_base_image_counts_if_both_machines_have_it() -> None:
+    without, old, new = (
+        [build("1", "a", more=more)] for more in ({}, {f"{BASE_OF}db": "1"}, {f"{BASE_OF}db": "2"})
+    )
+    assert list_same(without, old) == list_same(old, without) == {1, 2}
+    assert list_same(old, new) == {2}
 
 
 def test_builds_are_the_same_through_a_third_one() -> None:
@@ -212,6 +222,32 @@ def test_an_image_is_known_by_its_layers_and_configuration() -> None:
 
     assert describe() == describe(User="", Labels={"com.docker.compose.project": "clone"})
     assert len({describe(), describe("b"), describe(Cmd=["db"]), describe(Labels={"a": "b"})}) == 4
+
+
+@pytest.mark.parametrize(
+    ("more", "base"), [({}, "db:1"), ({"args": {"TAG": "2"}}, "db:2"), ({"target": "tools"}, "go")]
+)
+def test_the_base_image_is_that_of_the_last_stage(tmp_path: Path, more: dict[str, Any], base: str) -> None:
+    steps = 'ARG TAG="1"', "FROM --platform=a db:${TAG} as db", "FROM go AS tools", "from \\", " db"
+    (tmp_path / "Dockerfile").write_text("\r\n".join(steps), "utf-8-sig")
+    assert compose.find_base({"context": str(tmp_path)} | more) == base
+
+
+@pytest.mark.parametrize(("base", "is_same"), [("db:1", False), ("sunder-node:latest", True)])
+def test_a_rebuilt_base_image_has_changed_unless_it_is_that_of_sunder(
+    monkeypatch: pytest.MonkeyPatch, base: str, is_same: bool
+) -> None:
+    def inspect(name: str) -> dict[str, Any]:
+        layers, labels = [os.urandom(8).hex()], {"sunder.content": "1"}
+        return {"Id": "a", "RepoTags": [name], "RootFS": {"Layers": layers}, "Config": {"Labels": labels}}
+
+    world = Mock()
+    image = {"context": ".", "dockerfile_inline": f"FROM {base}"}
+    world.read_project.return_value = compose.Project(services={"db": {"image": "built", "build": image}})
+    monkeypatch.setattr(compose, "build_images", lambda project: project)
+    monkeypatch.setattr(engine, "open_engine", lambda: nullcontext(Mock(**{"api.inspect_image": inspect})))
+    first, second = (dict(parts._list_images(world, Mock(image=""))) for _ in range(2))
+    assert (first[f"{BASE_OF}db"] == second[f"{BASE_OF}db"]) == is_same
 
 
 def test_a_composed_image_is_made_from_the_source_and_the_ignored_files_that_it_copies(
