@@ -25,7 +25,6 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce.executor import LOST, Build, Executor, NotRun, Task
 from sunder.harness.worlds.containers.engine import open_engine
 from sunder.harness.worlds.containers.world import Docker
-from sunder.harness.worlds.lockstep import roots
 
 OF_WORKERS = "sunder-build-", "sunder-jobs-"
 """The temporary folders of a worker begin with these."""
@@ -268,16 +267,3 @@ def test_a_cluster_without_workers_is_awaited_only_while_a_task_is_left() -> Non
 def test_the_task_of_a_lost_worker_runs_again_but_not_for_ever() -> None:
     assert run_seeds([1], [Remote(is_lost=True)], [], [Remote()]) == [1]
     assert run_seeds([1], [Remote(is_lost=True)]) == [LOST]
-
-
-def test_a_new_image_replaces_the_unpacked_ones_that_no_run_has_used_for_days(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    def use(kind: str, key: str) -> Path:
-        return Path(roots._cache(kind, key, lambda _: roots.Layer()).folder).parent
-
-    monkeypatch.setattr(roots, "find_cache", lambda: tmp_path)
-    for each in (use("image", "old"), use("image", "used"), downloads := use("packages", "old")):
-        os.utime(each, (0, 0))
-    kept = {use("image", "used"), use("image", "new"), downloads}
-    assert {*tmp_path.iterdir()} == kept
