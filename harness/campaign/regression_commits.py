@@ -38,6 +38,9 @@ CHECKPOINTS, RISK = (6, 12, 24), 0.005
 SECOND_JOBS, PROOF_JOBS = CHECKPOINTS[-1], 2 * CHECKPOINTS[-1]
 """The numbers of the first jobs of a repeated comparison, and of the final proof. Each needs jobs of its own."""
 
+BISECTION_JOBS = 8
+"""The bisection runs only this many jobs on a commit: those with the greatest rise."""
+
 SAMPLE_JOBS = 2
 """In a deterministic world, most commits change no run at all. This many jobs are enough to see that."""
 
@@ -121,7 +124,7 @@ class _Search:
                 answer = self._compare(good, bad, SECOND_JOBS)
             answers.append(answer.is_worse)
             if answer.is_worse:
-                found = self._bisect(good, bad, answer.jobs)
+                found = self._bisect(good, bad, answer.jobs[:BISECTION_JOBS])
                 break
         if all(each is False for each in answers):
             found = Comparison(regression=found.regression, is_confirmed=False)

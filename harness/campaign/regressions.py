@@ -40,7 +40,7 @@ ID = re.compile(r"worse-\S+/\S+@[0-9a-f]{6}")
 WINDOWS = 1, 3, 7
 """How many of the latest campaigns are taken together. A baseline has at most as many as the largest window."""
 
-CLEAR_RISK, SUSPICION_RISK, RECOVERY_RISK = 0.0005, 0.03, 0.001
+CLEAR_RISK, SUSPICION_RISK, RECOVERY_RISK = 0.0005, 0.05, 0.001
 """The accepted probabilities that chance explains a change of one measure in one window.
 
 All types of outage share one. With five measures and three windows, CLEAR_RISK allows a false regression in fewer than

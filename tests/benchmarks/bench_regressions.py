@@ -1,9 +1,10 @@
 """Counts the regressions that short nights report for real commits of the Dynamo store.
 
 First come nights whose commits change only the store's random choices. Each try then continues a copy of their log in a
-new clone, with a day of six commits, of which one makes a figure worse. It succeeds if an entry names that commit within
-three nights, and is still open ten nights later. All jobs have new seeds. Exits with 1 if more than one harmless night
-has a new entry, or if more than a fifth of the tries of a commit fail.
+new clone. It has a day of six commits, of which one doubles the convergence time, and then such a day for the siblings.
+A commit counts as found if an entry names it within three nights, and stays open until ten nights after the second day's
+entry. All jobs have new seeds. Exits with 1 if the harmless nights make more than one entry, or if a commit is missed in
+more than a fifth of the tries.
 """
 
 import argparse
@@ -84,10 +85,21 @@ class Runner:
             name: (rf"(?m)^( +)(?={re.escape(line)})", rf"\1{new}\n\1")
             for name, (line, new) in WORSE[measure].items()
         }
-        return self.commit("Wait a moment", changes)
+        return self.commit(f"Worsen the {measure}", changes)
+
+    def commit_day(self, measure: str) -> str:
+        """Makes the commits of a day, and returns the guilty one."""
+        guilty, (worse, reshuffling) = "", random.sample(range(COMMITS_A_DAY), 2)
+        for place in range(COMMITS_A_DAY):
+            if place == worse:
+                guilty = self.commit_worse(measure)
+            else:
+                self.commit_harmless(changes_runs=place == reshuffling)
+        return guilty
 
     def run_night(self) -> list[dict]:
-        """Returns the open regressions."""
+        """Returns the open regressions after a campaign on one more harmless commit."""
+        self.commit_harmless(changes_runs=True)
         with (self.folder / "output").open("a") as output:
             subprocess.run(
                 [*SUNDER, "campaign", "night.yaml", "--workers", "1"],
@@ -101,29 +113,29 @@ class Runner:
         return [e for e in entries if e["kind"] == "regression" and e["status"] in ("new", "still open")]
 
 
-def try_commit(runner: Runner, measure: str, later: int) -> bool:
-    guilty, (worse, reshuffling) = "", random.sample(range(COMMITS_A_DAY), 2)
-    for place in range(COMMITS_A_DAY):
-        if place == worse:
-            guilty = runner.commit_worse(measure)
-        else:
-            runner.commit_harmless(changes_runs=place == reshuffling)
-    named, others = list[dict | None](), set[str]()
-    while sum(map(bool, named)) <= later and (named[-1] if any(named) else len(named) < FINDING_MAX):
-        entries = runner.run_night()
-        own = (e for e in entries if e["commit"] and guilty.startswith(e["commit"]["id"]))
-        named.append(found := next((each for each in own if each["measure"] == measure), None))
-        others |= {
-            f"{e['measure']} ({e['commit'] and e['commit']['subject']})" for e in entries if e != found
-        }
-        runner.commit_harmless(changes_runs=True)
-    said = f"named in night {[*map(bool, named)].index(True) + 1}" if any(named) else "not named"
-    if last := named[-1]:
-        said += (
-            f", still open {later} nights later, at {last['after'] / last['before']:.1f} times its baseline"
-        )
-    print(f"{runner.folder.name}: {said}; other entries: {', '.join(sorted(others)) or 'none'}", flush=True)
-    return bool(last)
+def try_commits(runner: Runner, later: int) -> set[str]:
+    """Returns the measures whose commits were found."""
+    nights, named = list[list[dict]](), dict[str, tuple[str, int]]()
+    for measure in WORSE:
+        guilty = runner.commit_day(measure)
+        for night in range(1, FINDING_MAX + 1):
+            nights.append(runner.run_night())
+            own = (e for e in nights[-1] if e["commit"] and guilty.startswith(e["commit"]["id"]))
+            if entry := next((each for each in own if each["measure"] == measure), None):
+                named[entry["id"]] = measure, night
+                factor = entry["after"] / entry["before"]
+                print(
+                    f"{runner.folder.name}: {measure} named in night {night}, {factor:.1f}-fold", flush=True
+                )
+                break
+    nights += [runner.run_night() for _ in range(later)]
+    kept = {each["measure"]: each["after"] / each["before"] for each in nights[-1] if each["id"] in named}
+    others = {
+        e["id"]: e["commit"] and e["commit"]["subject"] for n in nights for e in n if e["id"] not in named
+    }
+    said = ", ".join(f"{measure} ({factor:.1f}-fold)" for measure, factor in kept.items())
+    print(f"{runner.folder.name}: open {later} nights later: {said}; other entries: {others}", flush=True)
+    return {*kept}
 
 
 def main() -> int:
@@ -133,19 +145,18 @@ def main() -> int:
         parser.add_argument(f"--{name}", type=int, default=default)
     asked = parser.parse_args()
     folder, first = asked.folder.resolve(), min(BASELINE_MIN, asked.nights)
-    quiet, false, tries = Runner(folder / "harmless", TOP), set[str](), {name: [] for name in WORSE}
+    quiet, false, tries = Runner(folder / "harmless", TOP), set[str](), []
     with ThreadPoolExecutor(asked.workers) as pool:
         for night in range(1, asked.nights + 1):
-            quiet.commit_harmless(changes_runs=True)
             false |= {each["id"] for each in quiet.run_night()}
-            for measure, own in tries.items() if first <= night < first + asked.tries else ():
-                runner = quiet.copy(folder / f"{measure}-{len(own) + 1}")
-                own.append(pool.submit(try_commit, runner, measure, asked.later))
+            if first <= night < first + asked.tries:
+                tries.append(
+                    pool.submit(try_commits, quiet.copy(folder / f"try-{len(tries) + 1}"), asked.later)
+                )
         print(f"{asked.nights} harmless nights: {len(false)} entries", *sorted(false), flush=True)
-    found = {measure: sum(each.result() for each in own) for measure, own in tries.items()}
-    for measure, own in tries.items():
-        print(f"{measure}: {found[measure]} of {len(own)} tries")
-    return int(len(false) > 1 or any(5 * found[name] < 4 * len(own) for name, own in tries.items()))
+    found = {measure: sum(measure in each.result() for each in tries) for measure in WORSE}
+    print(*(f"{measure}: {number} of {len(tries)} tries" for measure, number in found.items()), sep="\n")
+    return int(len(false) > 1 or 5 * min(found.values()) < 4 * len(tries))
 
 
 if __name__ == "__main__":
