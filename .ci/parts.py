@@ -181,6 +181,7 @@ MEASURE = (
             "bench_merkle.py",
             "bench_monitoring.py",
             "bench_rate.py 20",
+            'bench_regressions.py "$CI_FOLDER/regressions"',
             "bench_soak.py",
             "bench_transactions.py 10000",
             "bench_true_figures.py 300 1001",

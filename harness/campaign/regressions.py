@@ -19,7 +19,8 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from functools import lru_cache
+from dataclasses import dataclass
+from functools import cache, cached_property
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -57,12 +58,22 @@ RISE_MIN = 0.05
 """A smaller rise of the mean logarithm counts as none."""
 
 
-class Measured(NamedTuple):
+@dataclass(frozen=True)
+class Measured:
     """What a campaign has measured, and the regressions that it has listed."""
 
     started: Started
     figures: Mapping[str, Totals]
     regressions: Sequence[Regression] = ()
+
+    @cached_property
+    def keys(self) -> dict[str, int]:
+        """For the label of each configuration, a number that is equal for equal settings."""
+        return {label: _hash_settings(each) for label, each in self.started.configurations.items()}
+
+    @cached_property
+    def labels(self) -> dict[int | None, str]:
+        return {key: label for label, key in self.keys.items()}
 
 
 class Findings(NamedTuple):
@@ -144,12 +155,12 @@ class _Series(NamedTuple):
         totals = night.figures.get(self.system)
         return totals.spreads.get(self.measure, {}) if totals else {}
 
-    def select(self, nights: Sequence[Measured], like: Started, *, is_strict: bool = True) -> list[Measured]:
+    def select(self, nights: Sequence[Measured], like: Measured, *, is_strict: bool = True) -> list[Measured]:
         """Returns the campaigns that have the measure for a configuration of `like`."""
         return [each for each in nights if any(self._list_alike(each, like, is_strict=is_strict))]
 
     def group(
-        self, before: Sequence[Measured], after: Sequence[Measured], like: Started, *, is_strict: bool = True
+        self, before: Sequence[Measured], after: Sequence[Measured], like: Measured, *, is_strict: bool = True
     ) -> dict[str, tuple[Spread, Spread]]:
         """Pools the jobs of each configuration of `like` that both sides have.
 
@@ -162,23 +173,20 @@ class _Series(NamedTuple):
                     sides[label][side].append(spread)
         return {label: (pool(old), pool(new)) for label, (old, new) in sides.items() if old and new}
 
-    def _list_alike(self, night: Measured, like: Started, *, is_strict: bool) -> Iterator[tuple[str, Spread]]:
+    def _list_alike(
+        self, night: Measured, like: Measured, *, is_strict: bool
+    ) -> Iterator[tuple[str, Spread]]:
+        """Yields the spreads of a campaign, by the labels that `like` has for the same settings."""
         for label, spread in self.read(night).items():
-            then, wanted = night.started.configurations.get(label), like.configurations.get(label)
-            if not is_strict or then == wanted or (then and wanted and _strip(then) == _strip(wanted)):
-                yield label, spread
+            if own := like.labels.get(night.keys.get(label), "" if is_strict else label):
+                yield own, spread
 
 
-@lru_cache(maxsize=4096)
-def _strip(settings: Settings) -> Settings:
-    """Returns the settings without paths, which differ between the runners of a CI service."""
-    return replace(
-        screen_settings(replace(settings, options=())),
-        options=settings.options,
-        runs="",
-        withheld=(),
-        explicit=(),
-    )
+@cache
+def _hash_settings(settings: Settings) -> int:
+    """Ignores paths and hosts, which differ between the runners of a CI service."""
+    shared = screen_settings(replace(settings, options=()))
+    return hash((replace(shared, runs="", withheld=(), explicit=()), settings.options))
 
 
 class _Rise(NamedTuple):
@@ -190,38 +198,38 @@ class _Rise(NamedTuple):
 
 def _find(series: _Series, earlier: Sequence[Measured], now: Measured, *, is_confirmed: bool) -> _Rise | None:
     """Returns the rise of the window that shows it best, if it is at least suspicious."""
-    level, like = _list_level(series, earlier), now.started
-    nights = series.select(level, like)
+    level, started = _list_level(series, earlier), now.started
+    nights = series.select(level, now)
     if not (is_strict := bool(nights)):
-        nights = series.select(level, like, is_strict=False)
+        nights = series.select(level, now, is_strict=False)
     windows = {min(each, len(nights)) for each in (WINDOWS if is_strict else WINDOWS[:1])} if nights else ()
     found = list[_Rise]()
     for size in sorted(windows):
         split = len(nights) + 1 - size
         baseline, after = nights[:split][-max(WINDOWS) :], [*nights[split:], now]
-        each_night = [series.group(baseline, [each], like, is_strict=is_strict) for each in after[-LASTING:]]
-        if not each_night[-1] or _has_same_code(baseline, like):
+        each_night = [series.group(baseline, [each], now, is_strict=is_strict) for each in after[-LASTING:]]
+        if not each_night[-1] or _has_same_code(baseline, started):
             continue
-        groups = series.group(baseline, after, like, is_strict=is_strict)
+        groups = series.group(baseline, after, now, is_strict=is_strict)
         change, chance = compare_groups([*groups.values()]), _test_rise(series, groups, now, FACTOR_MIN)
         shows = [
             bool(each) and compare_groups([*each.values()]).rise >= change.rise / 2 for each in each_night
         ]
         if not (is_confirmed or (shows[-1] and chance <= SUSPICION_RISK)):
             continue
-        trusted = {k: pair for k, pair in groups.items() if sum(shows) == LASTING or _is_exact(like, k)}
+        trusted = {k: pair for k, pair in groups.items() if sum(shows) == LASTING or _is_exact(started, k)}
         regression = Regression(
-            id=_make_id(*series, like),
+            id=_make_id(*series, started),
             system=series.system,
             measure=series.measure,
-            since=like.campaign,
+            since=started.campaign,
             baseline=tuple(each.started.campaign for each in baseline),
-            commits=_list_commits(series, baseline, earlier, like),
+            commits=_list_commits(series, baseline, earlier, started),
             configurations=_list_risen(groups, change),
             before=change.before,
             after=change.after,
             rise=change.rise,
-            measured_in=like.campaign,
+            measured_in=started.campaign,
         )
         is_clear = is_strict and _test_rise(series, trusted, now, CLEAR_FACTOR) <= CLEAR_RISK
         found.append(_Rise(is_clear, chance, regression))
@@ -247,7 +255,7 @@ def _has_same_code(baseline: Sequence[Measured], now: Started) -> bool:
 
 def _is_exact(started: Started, label: str) -> bool:
     """Whether a configuration runs in simulated time, so that the load of the machine cannot change its figures."""
-    world = started.configurations[label].world if label in started.configurations else ""
+    world = started.configurations.get(label, Settings(world="")).world
     return world in WORLDS and WORLDS[world].deterministic
 
 
@@ -294,12 +302,10 @@ def _list_recovered(night: Measured) -> list[_Series]:
 
 def _update(regression: Regression, earlier: Sequence[Measured], now: Measured) -> Regression:
     """Returns an open regression with the figure of this campaign. It may have recovered."""
-    series, regression = (
-        _Series(regression.system, regression.measure),
-        replace(regression, status="still open"),
-    )
+    series = _Series(regression.system, regression.measure)
+    regression = replace(regression, status="still open")
     since = [each for each in earlier if each.started.campaign >= regression.since]
-    like = since[0].started
+    like = since[0]
     baseline = [each for each in earlier if each.started.campaign in regression.baseline]
     is_strict = bool(series.select(baseline, like))
     if not series.group(baseline, [now], like, is_strict=is_strict):
@@ -311,9 +317,8 @@ def _update(regression: Regression, earlier: Sequence[Measured], now: Measured) 
 
     for size in sorted({min(each, len(nights) - 1) for each in WINDOWS}):
         change = compare_with_baseline(size)
-        if find_measure(series.measure).has_grown(change, FACTOR_MIN) or change.rise > max(
-            regression.rise / 2, RISE_MIN
-        ):
+        has_grown = find_measure(series.measure).has_grown(change, FACTOR_MIN)
+        if has_grown or change.rise > max(regression.rise / 2, RISE_MIN):
             continue
         groups = [*series.group(nights[:-size], nights[-size:], like).values()]
         if size == max(WINDOWS) or (groups and compare_groups(groups).chance_below() <= RECOVERY_RISK):

@@ -1,14 +1,17 @@
 """A figure that has become worse is an entry, until it recovers or is accepted. The logs are built in memory."""
 
+import lzma
 import random
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from campaign_scenes import day, green, summarize
+from campaign_scenes import day, green, red, summarize
 from msgspec.structs import replace
 
 from sunder.checkers.figures.counts import ReadCounts, SiblingCounts
+from sunder.harness.campaign import log
+from sunder.harness.campaign.config import label
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import Commit, Comparison, Convergence, Reported, Started
 from sunder.harness.campaign.render import exports, junit, page, text
@@ -19,12 +22,12 @@ SIMULATED, REAL = Settings(), Settings(world="docker")
 GUILTY = Commit(id="1a2b3c4", author="Bea", date="2027-01-02", subject="Sync <b>less</b> often")
 
 
-def measure(seed, factor=1.0, jobs=20, label="a"):
+def measure(seed, factor=1.0, jobs=20, name="a"):
     """Returns jobs whose seeds make them up to four times as slow as others."""
     draw = random.Random(seed)
     levels = (factor * 2 ** draw.uniform(-1, 1) for _ in range(jobs))
     return [
-        green(configuration=label, rounds=tuple(each * draw.expovariate(1) for _ in range(5)))
+        green(configuration=name, rounds=tuple(each * draw.expovariate(1) for _ in range(5)))
         for each in levels
     ]
 
@@ -102,9 +105,9 @@ def test_chance_seldom_looks_slower_and_three_times_as_slow_nearly_always():
 
 
 def test_only_like_jobs_are_compared():
-    before = [*measure(1), *measure(2, 10, jobs=3, label="b")]
-    after = [*measure(3, jobs=3), *measure(4, 10, label="b"), *measure(5, 50, label="c")]
-    labels = dict.fromkeys("abc", SIMULATED)
+    before = [*measure(1), *measure(2, 10, jobs=3, name="b")]
+    after = [*measure(3, jobs=3), *measure(4, 10, name="b"), *measure(5, 50, name="c")]
+    labels = {name: Settings(nodes=n) for n, name in enumerate("abc", 1)}
     assert not summarize(before, after, reports=True, configurations=labels).worse
 
 
@@ -132,6 +135,24 @@ def test_a_pull_request_has_no_regression_and_is_in_no_baseline():
     assert [*nights.follow(1), *nights.follow(4, base="main"), *nights.follow(4)] == ["", "", "new"]
 
 
+def test_a_log_of_204e5984b_is_a_baseline(tmp_path):
+    frozen = Path(__file__).with_name("frozen_logs") / "204e5984b.sqlite.xz"
+    (tmp_path / log.FILE).write_bytes(lzma.decompress(frozen.read_bytes()))
+    with log.open_log(tmp_path) as opened:
+        records = opened.records
+    started = next(each for each in records if isinstance(each, Started))
+    ((name, settings),) = started.configurations.items()
+
+    def list_worse(seconds):
+        jobs = (
+            green(configuration=name, settings=replace(settings, seed=n), rounds=(seconds,)) for n in range(9)
+        )
+        night = [replace(each, campaign=2) for each in (started, *jobs)]
+        return [each.words for each in triage(tmp_path, [*records, *night], {}, day(9)).worse]
+
+    assert (list_worse(0.5), list_worse(5)) == ([], ["convergence takes 5 s on average, up from 470 ms"])
+
+
 # False alarms
 
 
@@ -156,10 +177,11 @@ def test_after_a_change_of_settings_only_an_earlier_commit_can_confirm_a_rise(an
 
 
 def test_the_paths_of_another_runner_are_no_change_of_settings():
-    nights = Nights(Settings(world="lockstep", compose="/runner/1/compose.yaml", runs="/runner/1/runs"))
-    nights.follow(1)
-    nights.settings = Settings(world="lockstep", compose="/runner/2/compose.yaml", runs="/runner/2/runs")
-    assert nights.follow(4) == ["new"]
+    nights = Nights()
+    for runner, factor in enumerate((1, 4, 4)):
+        own = Settings(world="lockstep", compose=f"/{runner}/compose.yaml", runs=f"/{runner}/runs")
+        s = nights.run(measure(runner, factor, name=label(own)), configurations={label(own): own})
+    assert [(each.status, each.measured_in) for each in s.regressions] == [("still open", 3)]
 
 
 def test_a_rise_that_an_earlier_commit_has_too_is_dropped():
@@ -200,6 +222,7 @@ def test_an_accepted_level_is_the_new_baseline():
     nights.follow(1)
     nights.notes[nights.run(measure(1, 3)).regressions[0].id] = Note(muted=True)
     assert nights.follow(3, 3, 3, 9) == ["accepted", "", "", "new"]
+    assert nights.run([*measure(9, 9), red("lost")]).verdict == "invalid"
 
 
 def test_one_that_is_known_until_a_day_comes_back():
