@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from sunder.harness.campaign.cluster import remote
 from sunder.harness.campaign.cluster.bundle import Bundle
 from sunder.harness.campaign.cluster.needs import CheckMachine, Needs, ShortRun
-from sunder.harness.common import screen
+from sunder.harness.common import limits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
@@ -307,6 +307,8 @@ class _Call:
         client, copy, there = self.cluster.client, self.copy, [self.host.address]
         copy.lease = copy.lease or client.submit(remote.create_copy, copy.name, workers=there)
         self._wait(copy.lease, None)
+        if copy.lease.status == "error":
+            raise copy.lease.exception()
         for archive in self.bundle.archives[copy.archives :]:
             with archive.open("rb") as content:
                 for offset in range(0, size := archive.stat().st_size, CHUNK_BYTES):
@@ -343,16 +345,18 @@ class _Call:
         order = remote.Order(uuid4().hex, self.copy.name, self.copy.archives, task, build, self.needs, files)
         future = self.cluster.client.submit(remote.run, order, workers=[self.host.address], pure=False)
         try:
-            return self._wait(future, order)
+            # If the worker is lost while it sends its reply, `result` waits until the future is released.
+            self._wait(reply := limits.start_thread(future.result), order)
+            return reply.result()
         finally:
             future.release()
 
-    def _wait(self, future: Any, order: remote.Order | None) -> Any:
-        """Returns the result of a Dask task. If it is late, an `order` is stopped, and gets some time to save its run."""
+    def _wait(self, future: Any, order: remote.Order | None) -> None:
+        """Waits until a future is done. If it is late, an `order` is stopped, and gets some time to save its run."""
         end = None
         while self.cluster.has(self.host) and (end is None or time.monotonic() < end):
-            if future.done():  # do not poll `result`: a timeout during the transfer breaks later calls
-                return future.result(timeout=STOP_SECONDS)
+            if future.done():
+                return
             if end is None and self.is_late():
                 if order is None:
                     break

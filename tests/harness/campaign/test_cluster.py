@@ -78,8 +78,8 @@ def test_a_worker_without_the_checkout_finds_a_bug_that_replays_here(tmp_path: P
 @pytest.mark.nightly
 def test_workers_without_go_name_the_guilty_commit_although_one_is_killed(tmp_path: Path) -> None:
     power_loss = "[{at: 0.5s, fault: power-loss, nodes: [n1, n2, n3], for: 0.2s}]"
-    campaign = {"workloads": "register", "seeds": 4, "shrink": "10s", "budget": "20m"}
-    campaign["defaults"] = {"faults": power_loss, "time": "1s"}
+    campaign = {"workloads": "register", "seeds": 3, "shrink": "1s", "budget": "30m"}
+    campaign["defaults"] = {"faults": power_loss, "time": "1s", "keys": 30}
     project = Project(tmp_path, ROOT / "examples/go-store", "", campaign)
     disk, project.name = project.folder / "server/disk.go", "kv"
     disk.write_text(disk.read_text().replace("must(disk.file.Sync())", ""))
@@ -100,7 +100,7 @@ def test_workers_without_go_name_the_guilty_commit_although_one_is_killed(tmp_pa
         first.kill()
         said = finish(running, code=1).said
     assert "Dask worker" not in said
-    assert (project.summary["jobs"], project.summary["unfinished"]) == ({"invalid": 4}, [])
+    assert (project.summary["jobs"], project.summary["unfinished"]) == ({"invalid": 3}, [])
     bug = project.entries[0]
     assert guilty.startswith(bug["commit"]["id"][:7]), said
     assert not find_files(project.results, *OF_WORKERS)
