@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from tempfile import TemporaryFile
 
-from sunder.harness.common import progress
+from sunder.harness.common import masking, progress
 from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.processes import child_environment
 
@@ -35,6 +35,8 @@ def run_build(command: str, folder: Path, go_on: Callable[[], bool] = lambda: Tr
     """
     if not folder.is_dir():
         raise BuildFailed(f"there is no folder {folder} for the build command")
+    masking.add_variables(os.environ)  # the build may print secrets
+    masking.add_env_files(folder)
     began = time.monotonic()
     with TemporaryFile() as output, progress.line() as show:
         build = subprocess.Popen(

@@ -19,7 +19,10 @@ CREDENTIAL = (
 
 _PASSWORD, _CREDENTIAL = re.compile(f"{PASSWORD}$"), re.compile(f"{CREDENTIAL}$")
 _DOUBTFUL = re.compile(rf"(?:{PASSWORD}|{CREDENTIAL})_|(?:\b|_)(?:key|auth|cookie|salt)$")
-_ABOUT_SECRET = re.compile(r"_(?:file|path|dir|url|uri|endpoint|id|name|type|method|algorithm|encryption)$")
+_ORDINARY = re.compile(
+    r"_(?:file|path|dir|url|uri|endpoint|id|name|type|method|algorithm|encryption|mode|backend|format|policy|prefix)$"
+    r"|(?:partition|sort|routing|shard|range|row|cache|foreign)_key$"
+)
 
 _NO_VALUE = re.compile(r"(?i)|none|null|nil|true|false|yes|no|on|off|(?:en|dis)abled|[$<{\[|>&*].{0,1}")
 _NUMBERS = re.compile(r"[-+]?\d[-+\d.,]*")
@@ -55,7 +58,7 @@ def is_secret(name: str, value: str) -> bool:
     """
     words = _split_words(name)
     is_credential = _is_password(name) or (_CREDENTIAL.search(words) and not _NUMBERS.fullmatch(value))
-    is_likely = _DOUBTFUL.search(words) and not _ABOUT_SECRET.search(words)
+    is_likely = _DOUBTFUL.search(words) and not _ORDINARY.search(words)
     if not (is_credential or (is_likely and _RANDOM.fullmatch(value) and not _NUMBERS.fullmatch(value))):
         return False
     is_path = _PATH.fullmatch(value) or (value.startswith("/") and os.path.exists(value))

@@ -6,7 +6,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from sunder.harness.common import masking, screen
+from sunder.harness.common import screen
 from sunder.harness.common.building import run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
@@ -66,7 +66,6 @@ def load(name: str, *, builds: bool = True, is_default: bool = True) -> None:
     """
     project = read_project(Path(name)) if place.is_project_file(name) else None
     if project and builds:
-        masking.add_env_files(project.folder)  # the build may print them
         _build_once(project)
     plugins.load(name)
     if project:

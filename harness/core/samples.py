@@ -9,7 +9,7 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.spec.running_world import RunningWorld, Unsupported
 from sunder.history import limits
-from sunder.history.journal import UNDECODABLE
+from sunder.history.journal import UNDECODABLE, Mask
 
 FILE = "metrics.jsonl"
 PERIOD_NS = 500_000_000
@@ -67,12 +67,12 @@ class Writer:
     If the disk is full, drops all further samples without an error, because the verdict does not depend on them.
     """
 
-    def __init__(self, path: Path) -> None:
-        self._file = path.open("ab", buffering=0)
+    def __init__(self, path: Path, mask: Mask = bytes) -> None:
+        self._file, self._mask = path.open("ab", buffering=0), mask
         self._full = False
 
     def take(self, sample: Sample) -> None:
-        line = msgspec.json.encode(sample) + b"\n"
+        line = self._mask(msgspec.json.encode(sample)) + b"\n"
         try:
             self._full = self._full or self._file.write(line) != len(line)
         except OSError:

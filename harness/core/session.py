@@ -369,7 +369,7 @@ def open_session(
         recorder=recorder,
         inspector=inspector,
         nemesis=Nemesis(cluster, inspector, recorder, draw, planned, keys.name_now),
-        metrics=samples.Writer(folder / samples.FILE) if folder is not None else None,
+        metrics=samples.Writer(folder / samples.FILE, mask) if folder is not None else None,
         progress=progress,
         keys=keys,
         ledger=ledger,

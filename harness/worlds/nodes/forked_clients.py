@@ -29,6 +29,7 @@ from importlib import import_module
 from multiprocessing.connection import Connection
 from typing import Any, NamedTuple, cast
 
+from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.processes import signal_at_parent_exit
 from sunder.harness.core.cluster.connection import hide_messages
@@ -238,7 +239,7 @@ def _serve_clients(requests: socket.socket, client: type[Client], hosts: dict[st
         except BrokenPipeError:
             pass  # sunder was killed
         except Exception:
-            traceback.print_exc()
+            screen.lines(traceback.format_exc().rstrip(), sys.stderr)
         finally:
             os._exit(0)  # do not wait for the threads of a driver
 

@@ -25,8 +25,9 @@ from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.common import masking
+from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import private_folder
+from sunder.harness.core import private_folder, samples
 from sunder.harness.results import run_folder
 
 MARK = b"zq9"
@@ -224,9 +225,11 @@ def test_a_bug_is_shrunk_traced_and_fixed_while_its_secret_is_rotated(tmp_path):
         for more in ({}, {"SUNDER_OPTIONS": "licence=zq9-two"})
     )
     assert "set the variable SUNDER_OPTIONS to licence=VALUE" in asked and "Lost write" in failed
-    for name in ("replay", "shrink", "explain", "fixed"):
+    for name in ("replay", "shrink", "fixed"):
         assert "--option licence=VALUE" in project.sunder(name, str(small), code=254).said
-    said += project.sunder("explain", str(small), "--option=licence=zq9-two", code=0).said
+    assert "--option licence=VALUE" in project.sunder("explain", str(small)).said
+    said += project.sunder("explain", str(small), "--option=licence=zq9-two").said
+    assert "no experiment could run" not in said
 
     project.configure(nightly=KILLS)
     project.commit("Test only kills")
@@ -304,6 +307,16 @@ def test_a_secret_of_the_shell_is_masked_in_messages_and_files(tmp_path, monkeyp
     assert "'MASKED'" in refused(["run", "--workload", "zq9-of-shell"])
     run_folder.write_file(Path("page.html"), "<b>zq9-of-shell</b>")
     assert Path("page.html").read_text() == "<b>MASKED</b>"
+
+
+def test_metrics_and_the_output_of_a_build_are_masked(tmp_path):
+    (tmp_path / "prod.env").write_text("TOKEN=zq9-of-file\n")
+    with pytest.raises(BuildFailed) as failed:
+        run_build("cut -d= -f2 prod.env; false", tmp_path)
+    assert masking.mask(str(failed.value)).endswith("\nMASKED")
+    with closing(samples.Writer(file := tmp_path / samples.FILE, masking.mask)) as writer:
+        writer.take(samples.Sample(0, "n1", {'info{login="zq9-of-file"}': 1}))
+    assert samples.read_samples(file)[0].values == {'info{login="MASKED"}': 1}
 
 
 def test_the_logs_of_a_killed_run_are_masked_already(tmp_path, monkeypatch):

@@ -28,6 +28,7 @@ def test_these_are_secrets(assignment):
     """keys=many key_count=12 tokens=256 num_tokens=16 token=256 initial_token=-9223372036854775808,3074457345618258602
     api_token=none password= auth=true auth=scram-sha-256 sort_key=created_at key=users bypass=cache compass=north
     PASSWORD_FILE=/run/secrets/db TOKEN_TTL=30s password_encryption=scram-sha-256 PWD=/home/me/db
+    partition_key=customer_id_2024 secret_backend=vault-kv2-engine OLDPWD=/gone/Folder
     tls_key=/etc/certs/node1.key private_key=certs/node1.pem tokenizer=standard AWS_ACCESS_KEY_ID=minio1admin""".split(),  # noqa: SIM905
 )
 def test_these_are_ordinary(assignment):
