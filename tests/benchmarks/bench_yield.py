@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 from yields import etcd, known_bugs, tripwires
 from yields.campaigns import Campaign, Results, Subject, run_all
-from yields.checkouts import EARLY_SYNC, LEDGER, TOP, Edit, copy_checkout
+from yields.checkouts import ALWAYS, EARLY_SYNC, LEDGER, TOP, Edit, copy_checkout
 
 
 class Instrument(NamedTuple):
@@ -83,10 +83,9 @@ def main() -> None:
         )
         for each in (known[name] for name in dict.fromkeys(options.subjects) or known)
     ]
+    edits = *ALWAYS, *instrument.edits
     results = {
-        copy_checkout(checkout, options.folder / name / f"code-{options.instrument}", instrument.edits): list[
-            Campaign
-        ]()
+        copy_checkout(checkout, options.folder / name / f"code-{options.instrument}", edits): list[Campaign]()
         for name, checkout in (("base", options.base), ("head", options.head or TOP))
         if checkout
     }

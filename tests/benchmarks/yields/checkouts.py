@@ -115,7 +115,7 @@ def copy_checkout(checkout: Path, code: Path, edits: Sequence[Edit]) -> Side:
     for name in _list_files(checkout, ":!tests", ":!hunt"):
         (code / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(checkout / name, code / name, follow_symlinks=False)
-    for edit in (*ALWAYS, *edits):
+    for edit in edits:
         file = code / edit.file
         file.write_text(apply_edit(edit, file.read_text("utf-8") if file.exists() else ""), "utf-8")
     product = (
