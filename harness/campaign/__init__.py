@@ -30,15 +30,16 @@ The disk budget (disk_budget.py, retention.py)
     A campaign deletes runs and older pages whenever the folder `runs` nears its budget. Passing runs go first. The last
     evidence of an open failure never goes, and neither do the user's own files.
 
-Entries (entries.py, notes.py)
+Entries (entries.py, bug_ids.py, merging.py, notes.py)
     An *entry* groups the runs with one failure. A failed run is listed under each of its alarms, under its crash, under its
-    outage, and under the worst of its other failures. That entry names the remaining ones. Lost data is never listed under
-    any other failure. An attempt to shrink or to repeat a run is listed too, if it shows a new failure.
+    outage, and under the worst of its other failures on each group of keys. That entry names the remaining ones. Lost data
+    is never listed under any other failure. An attempt to shrink or to repeat a run is listed too, if it shows a new failure.
     A *symptom* becomes a *bug* when shrinking has found the faults and settings that it needs (small_runs.py), or when the
     commit that caused it is known (commits.py). A run joins a bug if it has the bug's symptom, and all that the bug needs.
-    A run is a *variant*, with an entry of its own, if it has a log line that no valid job has (out of at least five), and
-    that most runs with the same failure lack too.
+    It leaves the bug if it still fails without that commit.
+    Entries are merged for the reader if one commit has caused them, or if runs show their failures on the same key.
     A mute covers only what its author saw: the symptoms, the log lines, the faults, the options and the failure rate.
+    A run with a new log line is a *variant*, with an entry of its own.
 
 Open failures
     A failure is open until `sunder fixed` or the user closes it. The build that has shown it stays invalid. On another

@@ -133,7 +133,7 @@ class Campaign:
         Hashes the files that the runs of open failures have read. Then adds to the log any new failures in the attempts
         that other commands have saved after `since`.
         """
-        nights = {each.last_seen.campaign for each in self.summary.unproved}
+        nights = {each.last_seen.campaign for each in self.summary.unmerged if each.needs_recheck}
         earlier = (each for each in select(self.log.records, Hashes) if each.campaign in nights)
         self._hash_inputs({name for each in earlier for name in each.hashes})
         for entry in list_entries(self.log.records, self.plan.notes):
@@ -206,7 +206,8 @@ class Campaign:
         Failures whose run has not passed since they were last seen come first.
         """
         self._rechecked |= {each.run for each in self.log.select(Recheck) if each.passes is not None}
-        for entry in sorted(self.summary.unproved, key=lambda each: not each.awaits_recheck):
+        unproved = (each for each in self.summary.unmerged if each.needs_recheck)
+        for entry in sorted(unproved, key=lambda each: not each.awaits_recheck):
             then = entry.example.job.settings
             alike = [s for s in self.plan.configurations if s.system == then.system]
             if not alike or entry.example.folder in self._rechecked:
@@ -214,7 +215,7 @@ class Campaign:
             if not (entry.awaits_recheck or self._has_folder(entry.example)):
                 continue
             own = configuration.own_settings(min(alike, key=lambda s: s.world != then.world))
-            others = {each.failure.symptom for each in self.summary.entries if each.id != entry.id}
+            others = {each.failure.symptom for each in self.summary.unmerged if each.id != entry.id}
             others.update(*(note.symptoms for note in self.plan.notes.values() if note.is_decision))
             repeater = self._make_repeater(entry, entry.example, end)
             key = self.summary.started.at, sorted(hashes.merge(self.identity.records).hashes.items())
@@ -318,9 +319,14 @@ class Campaign:
     def _trace(self, end: Deadline) -> None:
         def step(checkout: Checkout) -> bool:
             self._trace_first(self._list_affordable(), checkout, end)
-            return not (
-                self.plan.base and any(each.trace and each.trace.commit for each in self._refresh().red)
-            )
+            return not (self.plan.base and any(each.commit for each in self._refresh().red))
+
+        def revert(checkout: Checkout) -> bool:
+            entry, run = self._list_unreverted()[0]
+            assert entry.commit is not None, entry
+            if found := self._make_tracer(entry, run, checkout, end).revert(run, entry.commit.id):
+                self.log.append(found)
+            return bool(found)
 
         def compare(checkout: Checkout) -> bool:
             worse, tell = self._list_uncompared()[0], self.budget.tell
@@ -331,6 +337,7 @@ class Campaign:
 
         began = time.monotonic()
         self._test_commits(self._list_affordable, step, end)
+        self._test_commits(self._list_unreverted, revert, end)
         self._test_commits(self._list_uncompared, compare, end)
         self._trace_seconds -= 0 if self.plan.base else time.monotonic() - began
         self._refresh()
@@ -371,17 +378,19 @@ class Campaign:
             for trace in commits.look_for_reasons(reasons, self.executor, checkout, base, end.has_passed):
                 self.log.append(trace)
             return
-        suspects = {each.trace.commit for each in self.summary.entries if each.trace and each.trace.commit}
+        suspects = {each.commit for each in self.summary.unmerged if each.commit}
         tracer = self._make_tracer(entry, entry.example, checkout, end)
-        self.log.append(tracer.trace(entry.example.job.run, suspects))
+        if not tracer.innocent or entry.example.fails_without_innocent:
+            self.log.append(tracer.trace(entry.example.job.run, suspects))
+        elif found := tracer.revert(entry.example):
+            self.log.append(found)
 
     def _make_tracer(self, entry: Entry, run: Run, checkout: Checkout, end: Deadline) -> commits.Tracer:
         latest = environment.commit_of(self.summary.started.revision or "HEAD")
         own, latest = configuration.own_settings(run.job.settings), checkout.git("rev-parse", f"{latest}^0")
         shown = {symptom for each in self.log.select(Trace) for symptom in each.base_symptoms}
-        return commits.Tracer(
-            self._make_repeater(entry, run, end), own, checkout, latest, self.plan.base, shown
-        )
+        repeater = self._make_repeater(entry, run, end)
+        return commits.Tracer(repeater, own, checkout, latest, self.plan.base, shown, run.innocent_commits)
 
     def _make_repeater(self, entry: Entry, run: Run, end: Deadline) -> Repeater:
         self.budget.tell(f"repeating {entry.id}")
@@ -395,13 +404,20 @@ class Campaign:
     def _list_backlog(self) -> list[tuple[Entry, small_runs.Run]]:
         if not self.plan.shrinks:
             return []
-        backlog = small_runs.list_backlog(self.summary.entries, self.log.select(SmallRun))
+        backlog = small_runs.list_backlog(self.summary, self.log.select(SmallRun))
         return [(entry, run) for entry, run in backlog if self._has_folder(run)]
 
     def _list_untried(self) -> list[tuple[Entry, Run]]:
         """Returns the runs that the base should repeat, the most urgent first."""
         entries = self._list_traceable(Valid.INVALID) if self.plan.base else ()
         return [(each, run) for each in entries if (run := commits.choose_run_for_base(each))]
+
+    def _list_unreverted(self) -> list[tuple[Entry, Run]]:
+        """Returns the runs to repeat without the commit that has caused their entry, also if that is muted."""
+        entries = self.summary.unmerged if self.plan.traces and not self.plan.base else ()
+        seconds = self.budget.end.seconds_left
+        runs = ((each, commits.choose_run_to_revert(each, seconds)) for each in entries)
+        return [(entry, run) for entry, run in runs if run]
 
     def _list_untraced(self) -> list[Entry]:
         """Returns the entries that are not yet fully traced on other commits.
@@ -431,7 +447,7 @@ class Campaign:
     def _list_traceable(self, verdict: Valid) -> list[Entry]:
         if not (self.plan.traces and (repository := self.plan.repository)):
             return []
-        entries = (each for each in self.summary.entries if each.is_present and not each.is_excused)
+        entries = (each for each in self.summary.unmerged if each.is_present and not each.is_excused)
         own = (e for e in entries if e.example.job.verdict is verdict and repository.covers(e.failure.system))
         return [each for each in own if self._has_folder(each.example)]
 
@@ -443,7 +459,7 @@ class Campaign:
 
     def _list_known(self) -> frozenset[str]:
         """Returns the symptoms that this build is known to have."""
-        present = (each for each in self.summary.entries if each.is_present and each.is_failure)
+        present = (each for each in self.summary.unmerged if each.is_present and each.is_failure)
         return frozenset(failure.symptom for each in present for failure in (each.failure, *each.also))
 
     def _notice(self, job: Outcome, attempt: Path, build: str) -> None:
@@ -534,7 +550,8 @@ class Campaign:
         began = time.monotonic()
         self.summary = triage(self.plan.folder, self.log.records, self.plan.notes, _now())
         traces = self._list_untried() or (
-            self._trace_seconds > 0 and (self._list_affordable() or self._list_uncompared())
+            self._trace_seconds > 0
+            and (self._list_affordable() or self._list_unreverted() or self._list_uncompared())
         )
         self.has_work = bool(self._list_backlog() or traces)
         render.write_progress(self.plan, self.summary, self.budget.describe())

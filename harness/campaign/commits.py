@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import Job
-from sunder.harness.campaign.records import Commit, OnBase, Outcome, Trace
+from sunder.harness.campaign.records import Commit, OnBase, Outcome, Reverted, Trace
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, explain
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.building import BuildFailed
@@ -48,6 +48,34 @@ BASE_JOBS_MAX = 100
 
 BASE_RUNS_MAX = 5
 """The base repeats at most this many runs of an entry. A new bug may have the symptom of an old one."""
+
+REVERTS_MAX = 5
+"""A campaign repeats at most this many runs of an entry without the commit that has caused it."""
+
+
+def choose_run_to_revert(entry: Entry, seconds_left: float) -> Run | None:
+    """Returns the next run of this campaign to repeat without the guilty commit of its entry.
+
+    A run that still fails shows another bug. So this takes the run that is least like those that the commit explains.
+    """
+    if (commit := entry.commit) is None:
+        return None
+    results = [each for run in entry.runs for each in run.reverts if commit.id in each.commits]
+    if len(results) >= REVERTS_MAX or any(each.still_fails is None for each in results):
+        return None
+
+    def is_explained(run: Run) -> bool:
+        is_traced = run.trace is not None and run.trace.commit == commit
+        return is_traced or any(commit.id in each.commits for each in run.reverts)
+
+    def list_traits(run: Run) -> set[object]:
+        job = run.job
+        return {job.configuration, *job.conditions.words, *run.clues, *(each for each, _ in job.failures)}
+
+    usual = set[object]().union(*map(list_traits, filter(is_explained, entry.all_runs)))
+    runs = (run for run in entry.runs if run.job.has_folder and run.job.seconds < seconds_left)
+    untried = (run for run in runs if not is_explained(run))
+    return max(untried, key=lambda run: len(list_traits(run) - usual), default=None)
 
 
 def choose_run_for_base(entry: Entry) -> Run | None:
@@ -117,6 +145,8 @@ class Tracer:
     """The base of a pull request."""
     base_symptoms: Collection[str] = ()
     """The symptoms that appeared when other runs were repeated on the base."""
+    innocent: Sequence[str] = ()
+    """The commits of other bugs with the same symptom. Every build lacks them, because these bugs would hide this one."""
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
     _uses_new_runs: bool = False
     _has_pins: bool = False
@@ -151,6 +181,19 @@ class Tracer:
             if each.failure.log_lines in ((), self.repeater.failure.log_lines)
         ]
 
+    def revert(self, run: Run, *guilty: str) -> Reverted | None:
+        """Repeats a run with its own seed, without the innocent commits and these. Returns None if the time was too short."""
+        (series := self._open(self.latest, *guilty)).extend([ORIGINAL])
+        if (attempt := series.attempts.get(ORIGINAL)) is None:
+            return None
+        return Reverted(
+            job=run.job.run,
+            failure=run.failure,
+            run=run.folder,
+            commits=(*self.innocent, *guilty),
+            still_fails=None if attempt.outcome == "error" else run.failure.is_among(attempt.failures),
+        )
+
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:
         """Compares the failure with the base, if there is one, and looks for the commit that caused it.
 
@@ -165,6 +208,7 @@ class Tracer:
         on_base = self._compare_with_base() if self.base else None
         commit, between = None, ""
         if on_base in (None, "lacks it"):
+            suspects = (each for each in suspects if each.id not in self.innocent)
             commit = next((each for each in suspects if self._is_guilty(each.id)), None)
             if commit is None:
                 commit, between = self._search()
@@ -182,7 +226,8 @@ class Tracer:
 
     def _open(self, commit: str, *without: str) -> Series:
         if (key := (commit, *without)) not in self._series:
-            self._series[key] = on_commit(self.repeater, self.own, self.checkout, commit, without)
+            reverted = *self.innocent, *without
+            self._series[key] = on_commit(self.repeater, self.own, self.checkout, commit, reverted)
             self._series[key].count_only(self.repeater.failure)
         return self._series[key]
 
@@ -228,7 +273,7 @@ class Tracer:
 
         If the revert conflicts with later changes, compares the commit with its parent instead.
         """
-        if self.checkout.hash_code(self.latest, [commit]):
+        if self.checkout.hash_code(self.latest, [*self.innocent, commit]):
             return bool(self._is_rarer((self.latest, commit), self.latest))
         parent, whole = self.checkout.git("rev-parse", f"{commit}~1", commit).split()
         return bool(self._is_rarer((parent,), whole))

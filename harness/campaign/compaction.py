@@ -34,17 +34,20 @@ def count_kept(records: Sequence[AnyRecord], notes: Mapping[str, Note]) -> list[
     outcomes = [each for each in records if isinstance(each, Outcome)]
     final = {id(each) for each in (*list_jobs(records), *select(records, Sighting))}
     named = {*_list_texts(msgspec.to_builtins([each for each in records if not isinstance(each, Outcome)]))}
+    named |= {each.source for each in select(records, Sighting)}
     entries_of, examples = _sort_into_entries(records, notes)
     counts, firsts = [0] * len(outcomes), defaultdict[object, _Firsts](_Firsts)
     versions = Counter(each.key for each in outcomes)
     standing_for: dict[object, int] = {}
     for place, job in enumerate(outcomes):
         symptoms = frozenset(failure.symptom for failure, _ in job.failures)
-        kind = type(job), job.settings.system, job.verdict, symptoms, frozenset(entries_of[job.key])
+        entries = frozenset(entries_of[job.key])
+        kind = type(job), job.settings.system, job.verdict, symptoms, job.related, entries
         is_final = id(job) in final
         is_first = is_final and firsts[kind].add(job)
         is_needed = job.campaign == last or job.has_folder or (job.run and job.run in named)
-        group = kind, job.campaign, job.is_plain, job.build if isinstance(job, Sighting) else ""
+        source = (job.build, job.source) if isinstance(job, Sighting) else ()
+        group = kind, job.campaign, job.configuration, job.is_plain, source
         if is_needed or is_first or job.key in examples or versions[job.key] > 1:
             counts[place] = job.times
         elif is_final and job.failures:

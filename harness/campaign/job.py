@@ -27,7 +27,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core.execution import LateMistake
 from sunder.harness.explain import unusual
 from sunder.harness.judging import run_files
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import Failure, list_failures, relate
 from sunder.harness.judging.result import Recorded, Result
 from sunder.harness.reproduce import inputs
 from sunder.harness.reproduce.conditions import Conditions, find_conditions
@@ -158,6 +158,7 @@ class Job(Task, frozen=True, kw_only=True):
             verdict,
             result.reason,
             failures=tuple(failures),
+            related=_relate(s.system, result),
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
             blamed=_list_blamed(s.system, result),
@@ -211,6 +212,8 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         verdict=Valid.INVALID,
         message=result.reason,
         failures=tuple(_sort_failures(saved.system, result)),
+        related=_relate(saved.system, result),
+        source=job.source if isinstance(job, Sighting) else job.run,
         run=name_run(str(folder)),
         seconds=source.environment.get("duration_seconds", 0.0),
         conditions=find_conditions(saved, source.schedule),
@@ -246,6 +249,10 @@ def _describe_figures(figures: Figures) -> dict[str, Any]:
 
 def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:
     return sorted(list_failures(system, result.checks).items(), key=lambda each: each[0].severity)
+
+
+def _relate(system: str, result: Result) -> tuple[tuple[str, ...], ...]:
+    return groups if len(groups := relate(system, result.anomalies)) > 1 else ()
 
 
 def _list_last_words(result: Result) -> tuple[str, ...]:

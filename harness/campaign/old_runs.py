@@ -8,6 +8,7 @@ from pathlib import Path
 
 from sunder.harness.campaign import log, notes
 from sunder.harness.campaign.entries import Entry, list_entries
+from sunder.harness.campaign.merging import merge
 from sunder.harness.campaign.records import Closed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.judging import run_files
@@ -26,8 +27,10 @@ def close_entry(run: Path, failure: Failure, gone: Iterable[Failure]) -> tuple[s
                 if _has_run(entry, job, failure):
                     symptoms = tuple(sorted({each.symptom for each in gone}))
                     opened.append(Closed(entry=entry.id, at=datetime.now(UTC), symptoms=symptoms))
-                    before = {each.id for each in entries}
-                    return entry.id, [each.id for each in _list_entries(opened) if each.id not in before]
+                    before = {each.id for each in merge(entries)}
+                    return entry.id, [
+                        each.id for each in merge(_list_entries(opened)) if each.id not in before
+                    ]
     return None
 
 

@@ -108,6 +108,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     message: str = ""
     failures: tuple[tuple[Failure, str], ...] = ()
     """Why it is invalid, unknown or an error, each with its message. The worst comes first."""
+    related: tuple[tuple[str, ...], ...] = ()
+    """Its symptoms that concern data, in groups that probably have one cause. Empty if they form one group."""
     run: str = ""
     is_gone: bool = False
     """Whether its run folder has been deleted or lost. The log sets it."""
@@ -158,6 +160,11 @@ class Outcome(Record, frozen=True, kw_only=True):
     reads: ReadCounts | None = None
     hints_max: int | None = None
 
+    def list_related(self, failure: Failure) -> tuple[str, ...]:
+        """Returns the symptoms of this job that probably have the cause of one of its failures, with its own."""
+        family = dict.fromkeys(each.symptom for each, _ in self.failures if each.family is failure.family)
+        return next((each for each in self.related if failure.symptom in each), (*family,))
+
     def has_warning(self, template: str) -> bool:
         return template in self.last_words or is_warning(self.lines.get(template, ""))
 
@@ -179,6 +186,8 @@ class Outcome(Record, frozen=True, kw_only=True):
 class Sighting(Outcome, frozen=True, kw_only=True):
     """A failed run that is no job: it was made to shrink or to repeat another failure, and has shown a new one."""
 
+    source: str = ""
+    """The run of the job that was shrunk or repeated."""
     build: str = ""
     """Names its build, such as `commit 1a2b3c4d`, unless that is the one that the campaign tests."""
 
@@ -279,6 +288,18 @@ class Trace(Record, frozen=True, kw_only=True):
     """False if the time ran out, or if the question is still open."""
     is_one_run: bool = False
     """Whether the base has only repeated this run with its own seed."""
+
+
+class Reverted(Record, frozen=True, kw_only=True):
+    """The result of repeating one failure of a job without the commits that have caused similar failures."""
+
+    job: str
+    failure: Failure
+    run: str
+    """The run that was repeated: that of the job, or its small run."""
+    commits: tuple[str, ...]
+    still_fails: bool | None
+    """None if the code cannot be built without these commits, or the attempt has ended in an error."""
 
 
 class Recheck(Record, frozen=True, kw_only=True):
@@ -426,6 +447,7 @@ AnyRecord = (
     | Sabotaged
     | SmallRun
     | Trace
+    | Reverted
     | Comparison
     | Recheck
     | Closed

@@ -23,6 +23,7 @@ from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import name_run
 from sunder.harness.campaign.records import Recheck, SmallRun
+from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config import configuration
@@ -153,7 +154,7 @@ def _explain(folder: Path, own: Mapping[str, Any], seconds: float) -> tuple[str,
     return "", []
 
 
-def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tuple[Entry, Run]]:
+def list_backlog(summary: Summary, tried: Sequence[SmallRun]) -> list[tuple[Entry, Run]]:
     """Returns the next run to shrink for each entry that needs one. Those that most probably show a new bug come first.
 
     `tried` has the results of this campaign so far. Skips muted symptoms, and failures that the base of a pull request
@@ -162,9 +163,9 @@ def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tu
     turns = Counter((each.job, each.failure.symptom) for each in tried)
     is_cut = {(each.job, each.failure.symptom): each.is_cut for each in tried}
     backlog: list[tuple[tuple[object, ...], Entry, Run]] = []
-    for entry in (
-        e for e in entries if e.is_failure and not e.is_inherited and (e.needs or not e.is_excused)
-    ):
+    parts = {part.entry.id for each in summary.entries for part in each.parts}
+    failures = (each for each in summary.unmerged if each.is_failure and not each.is_inherited)
+    for entry in (each for each in failures if each.needs or not each.is_excused):
         runs = [run for run in _list_candidates(entry) if run.job.has_folder]
         examples = sum(run.key in turns for run in runs)
         is_explained = entry.needs is not None or any(run.small and run.small.needs for run in runs)
@@ -173,7 +174,7 @@ def list_backlog(entries: Sequence[Entry], tried: Sequence[SmallRun]) -> list[tu
         ]
         fresh = [run for run in runs if run.key not in turns and examples < EXAMPLES_MAX]
         if run := min([*begun, *fresh], key=_estimate_cost, default=None):
-            backlog.append(((is_explained, examples, bool(entry.clue), run.failure.severity), entry, run))
+            backlog.append(((is_explained, entry.id in parts, examples, run.failure.severity), entry, run))
     return [(entry, run) for _, entry, run in sorted(backlog, key=lambda each: each[0])]
 
 

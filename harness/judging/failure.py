@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Container, Iterable, Sequence
 from enum import Enum, auto
+from itertools import chain
 
 import msgspec
 from msgspec.structs import replace
@@ -108,6 +110,12 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
             [*CHECKERS, self.checker].index(self.checker),
         )
 
+    @property
+    def family(self) -> Category:
+        """Its category, but the same one for all broken guarantees about data, because one bug often breaks several."""
+        is_about_data = self.category in (Category.LOSS, Category.DIVERGENCE)
+        return Category.WRONG_ANSWER if is_about_data else self.category
+
     def __str__(self) -> str:
         return " with the log line ".join((self.fingerprint, *(f"`{each}`" for each in self.log_lines)))
 
@@ -132,6 +140,28 @@ def list_failures(system: str, verdicts: Sequence[Verdict]) -> dict[Failure, str
         if not (has_crash and each.category is Category.OUTAGE):
             found.setdefault(Failure.of(system, each), each.message)
     return found
+
+
+def relate(system: str, anomalies: Iterable[Anomaly]) -> tuple[tuple[str, ...], ...]:
+    """Sorts the symptoms of a run that concern data into groups that probably have one cause: they share a key.
+
+    An anomaly without a key concerns those that its checker names elsewhere, or else all keys.
+    """
+    pairs = ((Failure.of(system, each), each.key) for each in anomalies)
+    found = [(each, key) for each, key in pairs if each.family is Category.WRONG_ANSWER]
+    named = defaultdict[str, set[str]](set)
+    for each, key in found:
+        named[each.checker].update([] if key is None else [repr(key)])
+    keys = defaultdict[str, set[str]](set)
+    for each, key in found:
+        keys[each.symptom] |= (
+            {repr(key)} if key is not None else named[each.checker] or {""}.union(*named.values())
+        )
+    groups = list[list[str]]()
+    for symptom, own in keys.items():
+        joined = [group for group in groups if any(own & keys[each] for each in group)]
+        groups = [*(group for group in groups if group not in joined), [*chain(*joined), symptom]]
+    return tuple(sorted(tuple(sorted(group)) for group in groups))
 
 
 def find_again(system: str, anomaly: Anomaly, among: Iterable[Anomaly]) -> Anomaly | None:

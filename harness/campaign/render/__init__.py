@@ -65,7 +65,7 @@ def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
     _replace(s.folder, _render_summaries(s, body))
     with _tolerating(s.folder):
         green = find_green(records)
-        for entry in reversed([each for each in s.entries if each.is_failure and each.is_present]):
+        for entry in reversed([each for each in s.unmerged if each.is_failure and each.is_present]):
             _annotate(entry, s, green[entry.failure.system])
     _replace(s.folder, _render_pages(s))
     has_changed = before is None or _list_news(before) != _list_news(now)

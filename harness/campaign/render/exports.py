@@ -109,6 +109,9 @@ def _describe_entry(entry: Entry, s: Summary, address: str, reported: Collection
         "builds": trace.builds if trace else (),
         "jobs": len(entry.runs),
         "also": [each.fingerprint for each in entry.also],
+        "parts": [
+            {"id": each.id, "why": why, "command": text.make_command(each, s)} for each, why in entry.parts
+        ],
         "lines": [line for line, _ in text.list_rare_lines(entry)],
         "symptom": entry.is_failure and not entry.is_bug,
         "conditions": entry.needs and msgspec.structs.asdict(entry.needs),

@@ -13,7 +13,7 @@ from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
-from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Run
+from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Part, Run
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.render import regressions
 from sunder.harness.campaign.triage import NAMED_MAX, NEW_REASON, NOT_ENDED, Summary
@@ -110,16 +110,13 @@ def _name_system(catches: Catches, s: Summary) -> str:
 
 
 def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
-    """Yields the counts for the headline, such as "2 new bugs".
-
-    Entries with the same guilty commit count as one bug, and each run counts once.
-    """
-    bugs = {(each.trace and each.trace.commit) or each.id: each for each in entries if each.is_bug}
-    if new := sum(each.is_new for each in bugs.values()):
+    """Yields the counts for the headline, such as "2 new bugs". Each run counts once."""
+    bugs = [each for each in entries if each.is_bug]
+    if new := sum(each.is_new for each in bugs):
         yield count(new, "new bug")
     if new < len(bugs):
         yield count(len(bugs) - new, "old bug")
-    counted = {run.job.key for each in entries if each.is_bug for run in each.runs}
+    counted = {run.job.key for each in bugs for run in each.runs}
     for kind, words in {"symptom": f"{'other ' if bugs else ''}failed run", "error": "harness error"}.items():
         runs = {run.job.key for e in entries if noun(e) == kind for run in e.runs}
         if runs - counted:
@@ -241,6 +238,8 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
         settings += ["unusual internal constants"] if KNOBS in needs.words else []
         said = (", ".join(needs.faults) or "no fault") + (f", with {', '.join(settings)}" if settings else "")
         yield f"Needs {cut(printable(said), TEXT_MAX)}."
+    if commits := [f"commit {each}" for each in entry.example.innocent_commits]:
+        yield f"Its run also fails without {join_items(commits, NAMED_MAX)}, so it shows another bug."
     if entry.verdict is Valid.HARNESS_ERROR:
         errors = [run.job for run in entry.runs]
         causes = workarounds.find_settings_behind(errors, s.jobs) or {each.configuration for each in errors}
@@ -257,9 +256,16 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
 
 
 def list_also(entry: Entry, s: Summary) -> list[str]:
-    """Returns a sentence for each other failure of an entry's runs."""
-    others = s.list_also(entry).items()
-    return [f"Its runs also show {each.fingerprint}: {shorten(said)}." for each, said in others]
+    """Returns a sentence for each part of an entry, and for each other failure of its runs."""
+    others = (
+        f"Its runs also show {each.fingerprint}: {shorten(said)}."
+        for each, said in s.list_also(entry).items()
+    )
+    return [*map(describe_part, entry.parts), *others]
+
+
+def describe_part(part: Part) -> str:
+    return f"It includes {part.entry.id}, because {part.why}: {shorten(message(part.entry))}."
 
 
 def describe(entry: Entry, s: Summary) -> str:
@@ -272,7 +278,7 @@ def describe(entry: Entry, s: Summary) -> str:
 
 
 def list_rare_lines(entry: Entry) -> list[tuple[str, list[Run]]]:
-    """Returns the warnings that green runs lack, each with the runs that have it. The clue of a variant comes first."""
+    """Returns the warnings that green runs lack, each with the runs that have it. The clue of the entry comes first."""
     found: dict[str, list[Run]] = {entry.clue: []} if entry.clue else {}
     for run in entry.runs or [entry.example]:
         for clue in run.clues:
@@ -284,7 +290,7 @@ def list_rare_lines(entry: Entry) -> list[tuple[str, list[Run]]]:
 def introduce_lines(entry: Entry) -> str:
     """Returns the words that introduce the rare log lines, and say which runs lack them.
 
-    Without enough valid runs, a variant can only come from a comparison with the runs of a muted or known entry.
+    Without enough valid runs, a clue can only come from a comparison with the runs of a muted or known entry.
     """
     return (
         "Seen in no valid run:"

@@ -70,7 +70,10 @@ def bugs(
         raise UsageError(f"{folder} has no campaign: name its file")
     decided, now = notes.read(notes_file), datetime.now(UTC)
     summary = triage(folder, records, decided, now) if records else None
-    entries = {each.id: each for each in summary.entries} if summary else {}
+    entries = {each.id: each for each in summary.unmerged} if summary else {}
+    parts = {each.id: [part.entry.id for part in each.parts] for each in summary.entries} if summary else {}
+    names = tuple(dict.fromkeys(each for name in names for each in (name, *parts.get(name, ()))))
+    accepted = {each.failure.symptom for each in entries.values() if each.id in names or each.is_accepted}
     listed = [*entries, *(each.id for each in (summary.regressions if summary else ()))]
     if not names:
         flags = {
@@ -103,7 +106,7 @@ def bugs(
         if clears and (until or mutes):
             raise UsageError("--clear forgets what a mute covers: clear first, and then decide again")
         note = (
-            entries[name].make_note(summary.started)
+            entries[name].make_note(summary.started, accepted)
             if summary and name in entries and (until or mutes)
             else decided.get(name, notes.Note())
         )
@@ -138,7 +141,8 @@ def list_entries(folder: Path, summary: Summary | None) -> int:
             if entry.needs_recheck
             else text.make_command(entry, summary)
         )
-        for line in (*said, command + flags):
+        others = (f"For {each.id}: {text.make_command(each, summary)}{flags}" for each, _ in entry.parts)
+        for line in (*said, *others, command + flags):
             screen.out(f"  {line}")
     for each in worse:
         screen.out(f"{each.id}  ({regression_text.NOUN})")

@@ -36,7 +36,7 @@ TERMS = {
     "sentinel": "A key that sunder writes shortly before a crash, and never changes. So its loss cannot be hidden.",
     "symptom": "What a failure looks like from outside, without its cause, such as lost data.",
     "unresolved siblings": "Siblings that a read should not show: replaced values and duplicates. Concurrent writes do not count.",
-    "variant": "Failed runs that have a known symptom, but unusual log lines. They may show another bug.",
+    "variant": "Failed runs that have a muted symptom, but unusual log lines. They may show another bug.",
     "variation": "A run near a failure, with other timing or other faults. A fix must pass these too.",
     "window": "The operations on one generation of keys. A long run judges each window, and then forgets it.",
     "witness": "The few operations that prove an anomaly.",

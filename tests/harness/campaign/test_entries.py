@@ -40,13 +40,13 @@ COMMIT = Commit(id="1a2b", author="Ann", date="today", subject="Go faster")
 def sort(*campaigns: list[AnyRecord], **more: Any) -> dict[str, str]:
     """Returns the runs of each entry, each as one letter. A variant goes by its clue."""
     return {
-        e.clue or e.id: "".join(run.job.run for run in e.runs) for e in summarize(*campaigns, **more).entries
+        e.clue or e.id: "".join(run.job.run for run in e.runs) for e in summarize(*campaigns, **more).unmerged
     }
 
 
 def mute_all(records: list[AnyRecord]) -> dict[str, Note]:
     return {
-        each.id: replace(each.make_note(each.last_seen), muted=True) for each in summarize(records).entries
+        each.id: replace(each.make_note(each.last_seen), muted=True) for each in summarize(records).unmerged
     }
 
 
@@ -89,11 +89,14 @@ def test_a_pull_request_answers_for_what_its_base_does_not_show() -> None:
 # Variants
 
 
+SEEN = [*CALM[1:], green(log=["start"]), red("a")]
+
+
 @pytest.mark.parametrize(
     ("log", "entries"),
     [
         ([red("b", log=["WARN x"])], {"lost": "a", "WARN x": "b"}),
-        ([red("b", log=["WARN x"]), red("c", log=["WARN x"])], {"lost": "abc"}),
+        ([red("b", log=["WARN x"]), red("c", log=["WARN x"])], {"lost": "a", "WARN x": "bc"}),
         ([red("b", log=["WARN x"]), green(log=["WARN x"]), green()], {"lost": "ab"}),
         ([red("b", log=["WARN x"]), job(Valid.UNKNOWN, log=["WARN x"])], {"lost": "a", "WARN x": "b"}),
         (
@@ -103,6 +106,7 @@ def test_a_pull_request_answers_for_what_its_base_does_not_show() -> None:
         ([job(Valid.UNKNOWN, "b", LOST, log=["WARN x"])], {"lost": "ab"}),
         ([red("b", PANIC), red("c", PANIC, log=["WARN x"])], {"lost": "a", PANIC.symptom: "bc"}),
         ([red("b", log=["x"]), *CALM], {"lost": "a", "x": "b"}),
+        ([red("b", log=["x"]), red("c", log=["x"]), *CALM], {"lost": "abc"}),
         ([red("b", log=["x"]), *CALM, green(log=["new"]), *CALM[1:]], {"lost": "ab"}),
         ([red("b", functions={"f": False, "g": True}), *CALM], {"lost": "a", "g()": "b"}),
         ([red("b", functions={"g": True}), green(functions={"g": True}), *CALM], {"lost": "ab"}),
@@ -113,29 +117,38 @@ def test_a_pull_request_answers_for_what_its_base_does_not_show() -> None:
             [red("b", log=["WARN x", "WARN y"]), red("c", log=["z", "WARN x"]), red("d"), *CALM],
             {"lost": "ad", "WARN y": "b", "WARN x": "c"},
         ),
-        ([red("b", log=["WARN x"]), red("c", log=["WARN y"])], {"lost": "abc"}),
-        (
-            [red("b", log=["WARN x"]), red("c", log=["WARN x"]), red("d", log=["WARN y"])],
-            {"lost": "ad", "WARN x": "bc"},
-        ),
     ],
 )
-def test_a_variant_has_a_clue_that_green_jobs_and_half_of_its_kind_lack(
+def test_a_variant_has_a_clue_that_green_jobs_and_the_muted_runs_lack(
     log: list[AnyRecord], entries: dict[str, str]
 ) -> None:
-    assert sort([*CALM[1:], green(log=["start"]), red("a"), *log]) == entries
+    assert sort([*SEEN, *log], notes=mute_all(SEEN)) == entries
+    assert all(not each.clue for each in summarize([*SEEN, *log]).entries)
 
 
 def test_a_rare_line_is_no_evidence_without_five_green_jobs() -> None:
     for greens in range(7):
-        log = [*[green()] * greens, red("a"), red("b", log=["WARN x"])]
-        lines = [line for each in summarize(log).entries for line, _ in text.list_rare_lines(each)]
-        assert (len(sort(log)), lines) == ((2, ["WARN x"]) if greens >= 5 else (1, []))
+        [entry] = summarize([*[green()] * greens, red("a"), red("b", log=["WARN x"])]).entries
+        assert [line for line, _ in text.list_rare_lines(entry)] == (["WARN x"] if greens >= 5 else [])
 
 
 def test_only_a_log_line_marks_the_failure_of_a_variant() -> None:
-    log = [*CALM, red("a", log=["x"]), red("b", functions={"f": True}), red("c"), red("d")]
-    assert [each.failure.log_lines for each in summarize(log).entries] == [(), ("x",), ()]
+    log = [*SEEN, *CALM, red("b", log=["x"]), red("c", functions={"f": True})]
+    assert [each.failure.log_lines for each in summarize(log, notes=mute_all(SEEN)).entries] == [
+        ("x",),
+        (),
+        (),
+    ]
+
+
+def test_a_variant_stays_muted_or_closed_without_the_mute_of_its_symptom() -> None:
+    log = [*SEEN, red("b", log=["WARN x"])]
+    [variant] = summarize(log, notes=mute_all(SEEN)).red
+    muted = {variant.id: replace(variant.make_note(variant.last_seen), muted=True)}
+    assert [each.id for each in summarize(log, notes=muted).red] == ["lost"]
+    assert sort(log, notes=muted) == {"lost": "a", "WARN x": "b"}
+    closed = [Closed(entry=each, at=day(1)) for each in ("lost", variant.id)]
+    assert summarize([*log[:-2], log[-1], *closed], []).entries == []
 
 
 def test_a_mute_covers_the_same_jobs_again_but_nothing_new() -> None:
@@ -369,13 +382,13 @@ def test_an_entry_without_a_job_is_listed_if_it_is_a_failure() -> None:
 def test_the_most_urgent_entry_comes_first() -> None:
     gone, muted, error, old, bug = (make_failure("dynamo", "cart", each) for each in "abcde")
     log = [red("a", muted), job(Valid.HARNESS_ERROR, "b", error), red("c", old), red("d", STALE)]
-    log += [red("e", log=["WARN x"]), *[red("f", log=["WARN y"])] * 2, *[red("g")] * 3, *CALM]
+    log += [red("g")]
     found = sort(
         [red("x", gone), red("y", old), red("z", bug)],
         [*log, red("h", bug), small("h", having(), bug)],
         notes={muted.symptom: MUTED},
     )
-    assert [*found.values()] == ["h", "ggg", "ff", "e", "d", "c", "b", "", "a"]
+    assert [*found.values()] == ["h", "g", "d", "c", "b", "", "a"]
 
 
 def test_a_mute_of_a_crash_does_not_cover_one_with_other_last_words() -> None:

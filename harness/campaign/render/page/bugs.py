@@ -135,6 +135,9 @@ def _link_commit(words: str, commit: Commit) -> Markup:
 
 
 def _list_also(entry: Entry, s: Summary) -> Iterator[Markup]:
+    for part in entry.parts:
+        links = el("span", *_list_files(part.entry, s), class_="links")
+        yield join(format_message(f"{text.describe_part(part)} "), links)
     for failure, said in s.list_also(entry).items():
         yield join(format_message(f"{text.shorten(said)}. "), el("code", failure.fingerprint, class_="soft"))
 
@@ -153,10 +156,14 @@ def _link_runs(runs: Sequence[Run]) -> Markup:
     return el("span", " in ", Markup(join_items(links, 3)), class_="soft")
 
 
-def _list_links(entry: Entry, s: Summary) -> Iterator[Markup]:
+def _list_files(entry: Entry, s: Summary) -> Iterator[Markup]:
     for title, name in FILES.items() if (folder := entry.example.folder) else ():
         if (s.folder / folder / name).is_file():
             yield el("a", title, href=quote(f"{folder}/{name}"))
+
+
+def _list_links(entry: Entry, s: Summary) -> Iterator[Markup]:
+    yield from _list_files(entry, s)
     if entry.runs:
         yield link_jobs(count(len(entry.runs), "run"), f'bug:"{entry.id}"')
 

@@ -126,7 +126,7 @@ def _list_changes(s: Summary, previous: Night) -> Iterator[Markup]:
     yield _name_entries("Back again", [e for e in old if e.is_failure and e.failure.symptom not in had])
     yield _name_entries("Still open", [e for e in old if not e.is_failure or e.failure.symptom in had])
     yield _name_entries("No longer seen", unseen)
-    if closed := had - {each.failure.symptom for each in s.entries}:
+    if closed := had - {each.failure.symptom for each in s.unmerged}:
         yield join(f"{count(len(closed), 'failure was', 'failures were')} closed. ")
     for status, words in {"new": "Worse", "recovered": "Recovered"}.items():
         if links := [link_regression(each) for each in s.regressions if each.status == status]:

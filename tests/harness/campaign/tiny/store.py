@@ -55,7 +55,11 @@ class Server:
             if self.has("stale-catchup", one_in=5):
                 self.runtime.log("WARN catchup failed, too many retries")
                 return self.older.get(key)
-            if self.has("stale-cache", one_in=2) or self.has("stale-always"):
+            if (
+                self.has("stale-cache", one_in=2)
+                or self.has("stale-copy", one_in=4)
+                or self.has("stale-always")
+            ):
                 return self.older.get(key)
         return self.values.get(key)
 

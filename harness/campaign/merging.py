@@ -1,0 +1,99 @@
+"""Merges the entries that probably show one bug. This is a pure function.
+
+One bug often breaks several guarantees, and each run shows some of them. The entry with the worst failure then takes the
+others as its *parts*. Merging changes only what people read: a campaign still shrinks, traces and repeats each part. So a
+part that turns out to have another cause becomes an entry again, and no mute or fix ever covers it unseen.
+"""
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from sunder.harness.campaign.entries import Entry, Part, Run
+from sunder.harness.campaign.records import Sighting
+
+RELATED_SHARE_MIN = 3 / 4
+"""Two frequent bugs sometimes hit the same key by chance. So two failures must be related in this share of their common runs."""
+
+
+def merge(entries: Sequence[Entry]) -> list[Entry]:
+    """Returns the merged entries, in the order of their first parts."""
+    merged = dict[str, Entry]()
+    hosts = dict[str, str]()
+    for entry in sorted(entries, key=lambda each: each.failure.severity):
+        reasons = ((host, _find_reason(host, entry)) for host in merged.values())
+        host, why = next((each for each in reasons if each[1]), (entry, ""))
+        merged[host.id] = _add(host, Part(entry, why)) if why else entry
+        hosts[entry.id] = host.id
+    return [merged[name] for name in dict.fromkeys(hosts[each.id] for each in entries)]
+
+
+def _find_reason(host: Entry, other: Entry) -> str:
+    """Says why `other` belongs to `host`. Returns "" if it does not."""
+    if not host.is_failure or _get_state(host) != _get_state(other):
+        return ""
+    if other.note.owner not in ("", host.note.owner):
+        return ""
+    commits = {each.commit for each in (host, *(part.entry for part in host.parts)) if each.commit}
+    if commits and other.commit:
+        return "the same commit has caused both" if commits == {other.commit} else ""
+    if _is_told_apart(host, other):
+        return ""
+    if _comes_with(host, other):
+        return "other runs show both failures together"
+    jobs = {run.job.run for run in host.all_runs}
+    if all(isinstance(run.job, Sighting) and run.job.source in jobs for run in other.all_runs):
+        return "it appeared only while the runs of this entry were shrunk or repeated"
+    return ""
+
+
+def _get_state(entry: Entry) -> tuple[object, ...]:
+    """Returns what all parts of an entry have in common, so that each counts for the verdict as the entry does."""
+    return (
+        entry.failure.system,
+        entry.is_failure,
+        entry.verdict,
+        entry.is_present,
+        entry.is_accepted,
+        entry.is_closed,
+    )
+
+
+def _is_told_apart(host: Entry, other: Entry) -> bool:
+    """Whether anything suggests two bugs. An older failure is no result of a newer bug, and each alarm names its own cause."""
+    return bool(
+        (host.needs is not None and other.needs is not None)
+        or other.since.campaign < host.since.campaign
+        or other.failure.family != host.failure.family
+        or other.failure.symptom == host.failure.symptom
+        or other.failure.origin
+        or other.clue
+        or other.example.innocent_commits
+    )
+
+
+def _comes_with(host: Entry, other: Entry) -> bool:
+    """Whether the failures are related in most runs that show both.
+
+    That must have happened in the configurations of at least half of the runs of `other`. A failure that is frequent
+    where the worse one never comes with it probably has another cause.
+    """
+    symptom = other.failure.symptom
+    both = [run for run in host.all_runs if any(each.symptom == symptom for each, _ in run.job.failures)]
+    related = [run for run in both if symptom in run.job.list_related(run.failure)]
+    configurations = {run.job.configuration for run in related}
+    near = [run for run in other.all_runs if run.job.configuration in configurations]
+    return _count(related) >= RELATED_SHARE_MIN * _count(both) and 2 * _count(near) >= _count(other.all_runs)
+
+
+def _count(runs: Iterable[Run]) -> int:
+    return sum(run.job.times for run in runs)
+
+
+def _add(host: Entry, part: Part) -> Entry:
+    def unite(ours: Sequence[Run], theirs: Sequence[Run]) -> list[Run]:
+        jobs = {run.job.key for run in ours}
+        return [*ours, *(run for run in theirs if run.job.key not in jobs)]
+
+    runs, all_runs = unite(host.runs, part.entry.runs), unite(host.all_runs, part.entry.all_runs)
+    return replace(host, runs=runs, all_runs=all_runs, parts=(*host.parts, part))

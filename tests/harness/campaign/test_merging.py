@@ -1,0 +1,239 @@
+"""One bug has one entry, whichever of its failures a run shows. Merging never hides a second bug."""
+
+from itertools import combinations_with_replacement
+from pathlib import Path
+from typing import Any
+
+import pytest
+from campaign_scenes import DIVERGED, LOST, PANIC, STALE, day, green, having, red, small, summarize
+from click.testing import CliRunner
+from failures import make_anomaly, make_failure
+from msgspec.structs import replace
+from tiny_projects import CALM, Project
+
+from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.campaign import notes as notes_file
+from sunder.harness.campaign.commits import REVERTS_MAX, choose_run_to_revert
+from sunder.harness.campaign.log import open_log
+from sunder.harness.campaign.notes import Note
+from sunder.harness.campaign.records import (
+    AnyRecord,
+    Commit,
+    Outcome,
+    Recheck,
+    Reverted,
+    Sighting,
+    Started,
+    Trace,
+)
+from sunder.harness.campaign.render import text
+from sunder.harness.campaign.triage import Summary
+from sunder.harness.cli.commands.bugs import bugs
+from sunder.harness.config.settings import Settings
+from sunder.harness.judging.failure import Failure, relate
+
+FIRST, SECOND = (Commit(id=each, author="sunder", date="today", subject=each) for each in ("1a2b", "3c4d"))
+BOTH, ALONE = red("a", LOST, STALE), red("b", STALE)
+APART = red("c", LOST, STALE, related=((STALE.symptom,), (LOST.symptom,)))
+
+
+def sort(*campaigns: list[AnyRecord], **more: Any) -> list[str]:
+    """Returns the runs of each entry, each as one letter."""
+    return ["".join(run.job.run for run in each.all_runs) for each in summarize(*campaigns, **more).entries]
+
+
+def mute(summary: Summary, *names: str) -> dict[str, Note]:
+    entries = [each for each in summary.unmerged if each.id in names]
+    accepted = {each.failure.symptom for each in entries}
+    return {each.id: replace(each.make_note(summary.started, accepted), muted=True) for each in entries}
+
+
+def blame(run: str, failure: Failure, commit: Commit) -> Trace:
+    return Trace(job=run, failure=failure, commit=commit)
+
+
+def revert(run: str, *commits: Commit, still_fails: bool | None = True) -> Reverted:
+    return Reverted(
+        job=run.removeprefix("small-"),
+        run=run,
+        failure=LOST,
+        commits=tuple(each.id for each in commits),
+        still_fails=still_fails,
+    )
+
+
+def sight(source: str, failure: Failure) -> Sighting:
+    fields: Any = {"configuration": "a", "settings": Settings(), "verdict": Valid.INVALID}
+    return Sighting(**fields, run="s", source=source, failures=((failure, failure.kind),))
+
+
+@pytest.mark.parametrize(
+    ("anomalies", "groups"),
+    [
+        ("lost:x lost:y stale:y", ["stale lost"]),
+        ("lost:x stale:y", ["stale", "lost"]),
+        ("lost:x stale:y diverged:x diverged:y", ["diverged stale lost"]),
+        ("lost:x diverged:y digests:", ["digests diverged", "lost"]),
+        ("lost:x stale:y digests:", ["digests stale lost"]),
+        ("lost: stale:", ["stale lost"]),
+        ("lost:x stale:y outage:x outage:y", ["stale", "lost"]),
+    ],
+)
+def test_failures_of_one_run_are_related_if_they_share_a_key(anomalies: str, groups: list[str]) -> None:
+    failures = {"lost": LOST, "stale": STALE, "diverged": DIVERGED}
+    failures["digests"] = make_failure("dynamo", "convergence", "digests-differ")
+    failures["outage"] = make_failure("dynamo", "availability", "unavailable-after-heal")
+    pairs = ((failures[each.split(":")[0]], each.split(":")[1] or None) for each in anomalies.split())
+    found = relate("dynamo", [make_anomaly(f.checker, kind=f.kind, key=key, message="") for f, key in pairs])
+    assert found == tuple(tuple(failures[each].symptom for each in group.split()) for group in groups)
+
+
+@pytest.mark.parametrize(
+    ("log", "entries"),
+    [
+        ([BOTH, ALONE], ["ab"]),
+        ([red("a"), ALONE], ["a", "b"]),
+        ([APART], ["c", "c"]),
+        ([BOTH, BOTH, APART], ["aac", "c"]),
+        ([BOTH, BOTH, BOTH, APART], ["aaac"]),
+        ([BOTH, replace(ALONE, configuration="other")], ["a", "b"]),
+        ([BOTH, ALONE, replace(ALONE, configuration="other")], ["abb"]),
+        ([red("a", LOST, DIVERGED), red("b", DIVERGED, STALE), red("d", STALE)], ["abd"]),
+        ([red("a", LOST, PANIC), red("b", PANIC)], ["a", "ab"]),
+        ([BOTH, ALONE, small("a", having("kill")), small("b", having("pause"), STALE)], ["ab"]),
+        ([BOTH, ALONE, small("a", having("wipe")), small("b", having("clock"), STALE)], ["a", "b"]),
+        ([BOTH, ALONE, blame("a", LOST, FIRST), blame("b", STALE, SECOND)], ["a", "b"]),
+        ([red("a"), red("b", PANIC), blame("a", LOST, FIRST), blame("b", PANIC, FIRST)], ["ab"]),
+        ([red("a"), sight("a", STALE)], ["as"]),
+        ([red("a"), sight("z", STALE)], ["a", "s"]),
+        ([red("a"), sight("a", PANIC)], ["a", "s"]),
+    ],
+)
+def test_entries_merge_only_with_evidence_of_one_cause(log: list[AnyRecord], entries: list[str]) -> None:
+    assert sort(log) == entries
+
+
+def test_an_entry_says_why_it_includes_another() -> None:
+    [entry] = (summary := summarize([BOTH, ALONE])).entries
+    assert text.list_also(entry, summary) == [
+        "It includes linearizability/stale-read, because other runs show both failures together: stale-read."
+    ]
+
+
+def test_an_entry_names_only_the_failures_that_are_related_to_it() -> None:
+    related = (LOST.symptom,), (DIVERGED.symptom, STALE.symptom)
+    summary = summarize([red("a", LOST, DIVERGED, STALE, related=related)])
+    assert [[*summary.list_also(each)] for each in summary.entries] == [[], [STALE]]
+
+
+def test_a_failure_is_no_part_of_a_newer_bug_or_of_one_that_is_gone() -> None:
+    assert sort([ALONE], [BOTH, ALONE]) == ["a", "bb"]
+    assert sort([BOTH], [ALONE, Recheck(run="a", passes=False)]) == ["ab"]
+    assert sort([BOTH], [ALONE, Recheck(run="a", passes=True)]) == ["b", "a"]
+
+
+def test_a_part_that_awaits_its_repetition_keeps_the_campaign_from_passing() -> None:
+    passed = [Recheck(run=each, passes=True) for each in "ab"]
+    assert [summarize([BOTH, ALONE], [green(), *passed[:n]]).verdict for n in (1, 2)] == ["unknown", "valid"]
+
+
+def test_a_second_bug_in_the_runs_of_a_muted_one_is_red() -> None:
+    for log in ([APART], [BOTH, APART], [BOTH, ALONE]):
+        notes = mute(summarize(log), "lost")
+        assert [each.id for each in summarize(log, log, notes=notes).red] == [STALE.symptom]
+
+
+def test_merging_keeps_the_verdict_and_muting_all_entries_turns_the_same_jobs_green() -> None:
+    jobs: list[Outcome] = [BOTH, ALONE, APART, red("d", STALE, DIVERGED), red("e", LOST, PANIC)]
+    for some in combinations_with_replacement(jobs, 3):
+        summary = summarize(log := [green(), *some * 8])
+        names = [each.id for each in summary.unmerged]
+        for number in range(len(names)):
+            after = summarize(log, notes=mute(summary, *names[:number]))
+            verdicts = (each.verdict for each in after.unmerged if not each.is_accepted)
+            assert after.verdict == min(verdicts, key=PRECEDENCE.index) == "invalid"
+        assert summarize(log, log, notes=mute(summary, *names)).verdict == "valid", some
+
+
+# Runs that the guilty commit does not explain
+
+TRACED = [red("a"), red("b"), red("c"), blame("a", LOST, FIRST)]
+
+
+def test_a_run_that_fails_without_the_guilty_commit_is_another_bug() -> None:
+    log = [*TRACED, revert("b", FIRST), revert("c", FIRST, still_fails=False)]
+    summary = summarize(log, notes=mute(summarize(TRACED), "lost"))
+    [other] = summary.red
+    assert (other.id, other.example.job.run) == ("lost+not-1a2b", "b")
+    assert "also fails without commit 1a2b" in text.describe(other, summary)
+    assert sort(log) == ["ac", "b"]
+    log += [blame("b", LOST, SECOND), red("d"), revert("d", FIRST), revert("d", FIRST, SECOND)]
+    assert [each.id for each in summarize(log).entries] == ["lost", "lost+not-1a2b", "lost+not-1a2b+not-3c4d"]
+
+
+def test_a_small_run_that_has_kept_only_the_known_bug_does_not_stand_for_the_other() -> None:
+    for still_fails, folder in {True: "small-b", False: "b"}.items():
+        log = [
+            revert("b", FIRST),
+            small("b", having("kill")),
+            revert("small-b", FIRST, still_fails=still_fails),
+        ]
+        known, other = summarize([*TRACED, *log]).entries
+        assert (known.id, other.example.folder, other.example.fails_without_innocent) == (
+            "lost",
+            folder,
+            True,
+        )
+
+
+def test_a_campaign_reverts_the_commit_for_a_few_runs_and_the_most_unusual_first() -> None:
+    def choose(*log: AnyRecord) -> str | None:
+        run = choose_run_to_revert(summarize([*log]).entries[0], 60)
+        return run and run.job.run
+
+    assert choose(*TRACED, red("d", conditions=having("clock"))) == "d"
+    assert choose(*TRACED, revert("b", FIRST, still_fails=False)) == "c"
+    assert choose(*TRACED, revert("b", FIRST, still_fails=None)) is None
+    assert choose(*TRACED[:-1]) is None
+    assert choose(TRACED[0], TRACED[-1], red("d", seconds=61)) is None
+    tried = [
+        each for n in range(REVERTS_MAX) for each in (red(f"{n}"), revert(f"{n}", FIRST, still_fails=False))
+    ]
+    assert (choose(*TRACED, *tried[2:]), choose(*TRACED, *tried)) == ("b", None)
+
+
+def test_the_next_campaign_still_lists_the_other_bug() -> None:
+    [_, other] = summarize([*TRACED, revert("b", FIRST)], [red("d"), Recheck(run="b", passes=False)]).entries
+    assert (other.id, other.status, other.since.at) == ("lost+not-1a2b", "still open", day(1))
+
+
+@pytest.mark.nightly
+def test_a_second_bug_that_looks_like_a_muted_one_is_red_and_gets_its_own_commit(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": "1..16"})
+    project.configure(build="""echo "DEFECTS = '$(echo $(cat defects*))'.split()" > built.py""")
+    project.commit("Read several files")
+    first = project.commit("Read from the cache", "stale-cache\n")
+    project.campaign(code=1)
+    [bug] = project.entries
+    project.sunder("bugs", bug["id"], "--mute", code=0)
+    project.campaign(code=0)
+
+    (project.folder / "defects-too").write_text("stale-copy\n")
+    second = project.commit("Read from a copy")
+    assert f"also fails without commit {first}" in project.campaign(code=1).said
+    assert [(each["commit"]["id"], each["accepted"]) for each in project.entries] == [
+        (second, False),
+        (first, True),
+    ]
+
+
+def test_a_decision_about_an_entry_applies_to_its_parts(tmp_path: Path) -> None:
+    file = tmp_path / "a.bugs.json"
+    with open_log(tmp_path) as opened:
+        opened.append(Started(name="a", at=day(1), first_seed=1, notes_file=file.name), begins_campaign=True)
+        for seed, each in enumerate((BOTH, ALONE)):
+            opened.append(replace(each, settings=Settings(seed=seed)))
+    listed = CliRunner().invoke(bugs, [str(tmp_path)]).output
+    assert listed.count("  (symptom)") == 1 and f"For {STALE.symptom}: sunder run --seed 1" in listed
+    CliRunner().invoke(bugs, [str(tmp_path), "lost", "--mute"])
+    assert {name for name, note in notes_file.read(file).items() if note.muted} == {"lost", STALE.symptom}
