@@ -24,7 +24,16 @@ from random import Random
 
 import msgspec
 import networkx as nx
-from yields.bug_sets import BugSet, DynamoBugs, RaftBugs, draw_sets, read_failures
+from yields.bug_sets import (
+    BugSet,
+    Causes,
+    DynamoBugs,
+    Failures,
+    RaftBugs,
+    draw_sets,
+    hash_witnesses,
+    read_failures,
+)
 from yields.checkouts import TOP, Side, copy_checkout
 
 STORES = {"dynamo": DynamoBugs, "raft": RaftBugs}
@@ -77,10 +86,7 @@ def judge(bug_set: BugSet, results: Path) -> Score:
     examples = {name: (results / each["report"]).parent for name, each in entries.items()}
     jobs = (each.parent for each in results.glob("*/2*/results.json"))
     shown = {run: failures for run in sorted({*jobs, *examples.values()}) if (failures := read_failures(run))}
-    causes = bug_set.find_causes(shown)
-    (bug_set.folder / "causes.json").write_bytes(
-        msgspec.json.encode({str(run): each for run, each in causes.items()})
-    )
+    causes = find_causes(bug_set, shown)
 
     def explain(name: str) -> set[str]:
         of_run, others = causes[examples[name]], [each + "/" for each in entries[name]["also"]]
@@ -92,6 +98,17 @@ def judge(bug_set: BugSet, results: Path) -> Score:
         if bugs.isdisjoint(triggered):  # a failure that needs several bugs at once counts as one
             triggered.update(sorted(bugs)[:1])
     return Score(bug_set.side.digest, triggered, {name: explain(name) for name in entries})
+
+
+def find_causes(bug_set: BugSet, shown: dict[Path, Failures]) -> dict[Path, Causes]:
+    """Keeps the causes of each run for the other sides, whose jobs mostly have the same witnesses."""
+    (folder := bug_set.side.folder.parent / "causes" / bug_set.folder.name).mkdir(parents=True, exist_ok=True)
+    files = {run: folder / hash_witnesses(run) for run in shown}
+    for run, causes in bug_set.find_causes(
+        {run: shown[run] for run in shown if not files[run].exists()}
+    ).items():
+        files[run].write_bytes(msgspec.json.encode(causes))
+    return {run: msgspec.json.decode(file.read_bytes(), type=Causes) for run, file in files.items()}
 
 
 def describe(scores: Sequence[Score]) -> str:
@@ -113,8 +130,8 @@ def main() -> None:
     parser.add_argument("folder", type=lambda text: Path(text).resolve())
     parser.add_argument("--base", type=Path)
     parser.add_argument("--head", type=Path, default=TOP)
-    parser.add_argument("--dynamo", type=int, default=6)
-    parser.add_argument("--raft", type=int, default=4)
+    parser.add_argument("--dynamo", type=int, default=7)
+    parser.add_argument("--raft", type=int, default=3)
     parser.add_argument("--commits", action="store_true")
     parser.add_argument("--tuning", action="store_true")
     options = parser.parse_args()
@@ -122,7 +139,9 @@ def main() -> None:
 
     def measure_all(side: Side) -> Iterator[str]:
         scores = {name: list[Score]() for name in STORES}
-        for store, bugs in sets:
+        for store, bugs in sets[
+            :: -1 if side.name.startswith("base") else 1
+        ]:  # so that each side finds half of the causes
             name, seed = "+".join(bugs), Random(f"{options.folder} {bugs}").randrange(10**9)
             bug_set = STORES[store](side, side.folder / name, bugs)
             scores[store].append(score := measure(bug_set, seed, has_commits=options.commits))
@@ -131,8 +150,11 @@ def main() -> None:
         return (f"{side.name}, {store}: {describe(own)}" for store, own in scores.items())
 
     checkouts = {"base": options.base, "head": options.head}
+    suffix = "-with-commits" if options.commits else ""
     sides = [
-        copy_checkout(each, options.folder / name / "code", ()) for name, each in checkouts.items() if each
+        copy_checkout(each, options.folder / (name + suffix) / "code", ())
+        for name, each in checkouts.items()
+        if each
     ]
     with ThreadPoolExecutor() as threads:
         print("", *(line for lines in threads.map(measure_all, sides) for line in lines), sep="\n")

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from hashlib import sha256
 from itertools import combinations
 from pathlib import Path
 from random import Random
@@ -20,6 +21,9 @@ from yields.known_bugs import PATCHES
 
 Failures = frozenset[str]
 """The names of the failures of one run."""
+
+Causes = dict[str, set[str]]
+"""The bugs that cause each failure of one run."""
 
 REPLAY = """
 import json, sys, sunder
@@ -86,7 +90,7 @@ class BugSet:
         lines = re.findall("(?m)^failures (.*)", ended.stdout)
         return {run: name_failures(json.loads(line)) for run, line in zip(runs, lines, strict=True)}
 
-    def find_causes(self, shown: dict[Path, Failures]) -> dict[Path, dict[str, set[str]]]:
+    def find_causes(self, shown: dict[Path, Failures]) -> dict[Path, Causes]:
         """Returns the bugs without which each failure of each run disappears.
 
         Removing any bug may shift the timing of a run. So if a failure needs several bugs or none, those count that cause
@@ -146,7 +150,7 @@ class DynamoBugs(BugSet):
             "presets": presets,
             "seeds": f"{first_seed}..{first_seed + 3}",
             "shrink": "6s",
-            "budget": "2m",
+            "budget": "4m",
         }
 
 
@@ -177,7 +181,7 @@ class RaftBugs(BugSet):
             "defaults": defaults,
             "seeds": f"{first_seed}..{first_seed + 9}",
             "shrink": "20s",
-            "budget": "4m",
+            "budget": "6m",
         }
 
 
@@ -205,9 +209,21 @@ def name_failures(anomalies: Iterable[dict[str, Any]]) -> Failures:
 
 
 def read_failures(run: Path) -> Failures:
+    return name_failures(_read_anomalies(run))
+
+
+def hash_witnesses(run: Path) -> str:
+    witnesses = sorted(
+        (each["checker"], each["kind"], each.get("witness", [])) for each in _read_anomalies(run)
+    )
+    settings = json.loads((run / "settings.json").read_bytes())
+    return sha256(repr((settings["seed"], sorted(read_failures(run)), witnesses)).encode()).hexdigest()
+
+
+def _read_anomalies(run: Path) -> list[dict[str, Any]]:
     checks = json.loads((run / "results.json").read_bytes())["results"]
     failed = (each for each in checks if each["valid"] == "invalid" and each.get("judged", True))
-    return name_failures(each for check in failed for each in check.get("anomalies", ()))
+    return [each for check in failed for each in check.get("anomalies", ())]
 
 
 def _overlap(one: PlantedBug, other: PlantedBug) -> bool:
