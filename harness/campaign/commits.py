@@ -66,7 +66,7 @@ def choose_run_to_revert(entry: Entry, seconds_left: float) -> Run | None:
 
     def is_explained(run: Run) -> bool:
         is_traced = run.trace is not None and run.trace.commit == commit
-        return is_traced or any(commit.id in each.commits for each in run.reverts)
+        return is_traced or any(commit.id in each.commits and each.run == run.folder for each in run.reverts)
 
     def list_traits(run: Run) -> set[object]:
         job = run.job

@@ -143,6 +143,7 @@ def _describe_regression(regression: Regression, s: Summary, reported: Collectio
         "builds": regressions.list_builds(regression),
         "jobs": 0,
         "also": [],
+        "parts": [],
         "lines": [],
         "symptom": False,
         "command": regressions.make_command(regression),

@@ -315,6 +315,9 @@ def test_the_best_example_is_saved_small_and_recent_and_shows_nothing_else() -> 
     assert find([red("a", LOST, STALE), red("b")]) == "b"
     assert find([red("a"), small("a", None)], [red("b")]) == "small-a"
     assert find([red("a"), small("a", KILL)], [red("b"), small("b", None)]) == "small-a"
+    assert (
+        find([red("a"), small("a", None), trace("a", commit=COMMIT), red("b"), small("b", KILL)]) == "small-a"
+    )
     assert find([red("a"), small("a", KILL, size=2), red("b"), small("b", KILL, size=1)]) == "small-b"
     assert (
         find(
