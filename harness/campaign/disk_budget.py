@@ -54,7 +54,7 @@ class DiskBudget:
 
     def end(self) -> None:
         """Compacts the log, cleans once more, and says so if the budget cannot be kept."""
-        self._busy = set()
+        self._busy.clear()
         retention.compact(retention.OpenCampaign(self._log, self._plan.notes))
         self._clean(self._limit_bytes)
         if self._is_full:

@@ -172,10 +172,11 @@ def _list_items(folder: Path, campaign: OpenCampaign, runs: Iterable[Path], root
     kept |= {run for run, each in jobs.items() if isinstance(each, Sabotaged) and not each.has_ended}
     known = {failure.symptom for each in records if isinstance(each, Outcome) for failure, _ in each.failures}
     began = {each.campaign: each.at for each in select(records, Started)}
+    last_start = max(began.values(), default=datetime.now(UTC))
     spans = [(_stamp(began[each.campaign]), _stamp(each.at)) for each in list_reports(records)]
     for path in (each for each in runs if each.parent.parent == folder and name_run(str(each)) not in kept):
         job, time = jobs.get(name_run(str(path))), path.name.partition("-")[0]
-        attempts = list_attempts(path, max(began.values(), default=datetime.now(UTC)))
+        attempts = (each for run in (path, *path.glob("*/")) for each in list_attempts(run, last_start))
         if not all(_read_symptoms(each) <= known for each in attempts):
             continue  # the next campaign will record what another command has found
         if job is None:
@@ -184,10 +185,10 @@ def _list_items(folder: Path, campaign: OpenCampaign, runs: Iterable[Path], root
             elif any(start <= time <= end for start, end in spans) and set() < _read_symptoms(path) <= known:
                 yield Item(Worth.SPARE, path.name, path)  # an older cache has brought a deleted job back
         elif isinstance(job, Sabotaged) or not job.failures:
-            yield _make_item(Worth.PASSED, path, job.settings)
+            yield _make_item(Worth.PASSED, path, job.settings, job.verdict)
         else:
             is_closed = job.run in closed or job.settings.planted_bug
-            yield _make_item(Worth.CLOSED if is_closed else Worth.SPARE, path, job.settings)
+            yield _make_item(Worth.CLOSED if is_closed else Worth.SPARE, path, job.settings, job.verdict)
     for number, at in began.items():
         page = folder / file_of(number)
         if number < campaign.log.campaign and root in page.parents and dead_links.is_page(page):
@@ -214,16 +215,19 @@ def _judge_unlogged(path: Path, *, is_job: bool) -> Item | None:
         if run.result and (path / run_files.REPORT).is_file() and not is_moved:
             verdict = run.result.verdict
             if verdict is Valid.VALID or (is_job and (verdict is Valid.UNKNOWN or run.settings.sabotage)):
-                return _make_item(Worth.PASSED, path, run.settings, is_job=is_job)
+                return _make_item(Worth.PASSED, path, run.settings, verdict, is_job=is_job)
             if run.settings.sabotage or (verdict is Valid.INVALID and run.settings.planted_bug):
-                return _make_item(Worth.CLOSED, path, run.settings, is_job=is_job)
+                return _make_item(Worth.CLOSED, path, run.settings, verdict, is_job=is_job)
     return None
 
 
-def _make_item(worth: Worth, path: Path, s: Settings, *, is_job: bool = True) -> Item:
-    """A campaign draws most settings of a job, so nearly each job would be a kind of its own if these counted."""
-    kind = (path.parent.parent, s.system, s.world, s.workload) if is_job else (label(s), s.withheld)
-    return Item(worth, path.name, path, kind)
+def _make_item(worth: Worth, path: Path, s: Settings, verdict: Valid | None, *, is_job: bool = True) -> Item:
+    """A campaign draws most settings of a job, so nearly each job would be a kind of its own if these counted.
+
+    Other verdicts and the self-test count apart, so that they do not take the places of the passing runs.
+    """
+    of_job = path.parent.parent, s.system, s.world, s.workload, verdict, bool(s.sabotage or s.planted_bug)
+    return Item(worth, path.name, path, of_job if is_job else (label(s), s.withheld))
 
 
 def _find_surplus(items: Iterable[Item], keep: int | None) -> set[Item]:

@@ -90,6 +90,9 @@ def test_a_budget_deletes_no_more_than_it_must() -> None:
 
 def test_keep_counts_jobs_with_other_drawn_settings_together() -> None:
     runs = add_night([], [], [], [])
+    with log.open_log(FOLDER) as opened:  # the end of the budget has stopped the last job
+        stopped = name_run(str(many_runs.one(FOLDER, 9)))
+        opened.append(Outcome(configuration="a", settings=Settings(seed=9), verdict=None, run=stopped))
     printed(["prune", "--keep", "1", "--yes"])
     assert [each.is_dir() for each in runs] == [False, False, False, True]
 
@@ -181,11 +184,12 @@ def test_a_deleted_job_that_an_older_cache_brings_back_goes_again() -> None:
     assert (forgotten.is_dir(), by_hand.is_dir()) == (False, True)
 
 
-def test_a_run_stays_until_a_campaign_has_recorded_the_new_failure_of_its_attempt() -> None:
+@pytest.mark.parametrize("small", ["", "lost-0a1b2c"])
+def test_a_run_stays_until_a_campaign_has_recorded_the_new_failure_of_its_attempt(small: str) -> None:
     restore_old_nights()
     _, known, new = add_night([LOST], [LOST], [LOST])
     failed = next(RUNS.glob("tiny/tiny-register/*-3"))
-    attempt = Path(shutil.copytree(failed, new / "attempts/cart" / failed.name))
+    attempt = Path(shutil.copytree(failed, new / small / "attempts/cart" / failed.name))
     (attempt / "results.json").touch()
     prune_all()
     assert (known.is_dir(), new.is_dir()) == (False, True)

@@ -76,7 +76,10 @@ def remove_dead_links(page: str, exists: Exists) -> str:
 
 
 def look_in(folder: Path) -> Exists:
-    return cache(lambda name: os.path.exists(folder / name))
+    def exists(name: str) -> bool:
+        return os.path.exists(folder / name)
+
+    return cache(exists)
 
 
 def is_page(file: Path) -> bool:
