@@ -84,8 +84,11 @@ def compare(
     worst = ranked[: (len(ranked) + 1) // 2]
     ((world, _),) = Counter(each.settings.world for each in worst).most_common(1)
     settings = [each.settings for each in worst if each.settings.world == world]
-    latest = checkout.git("rev-parse", f"{commit_of(s.started.revision or 'HEAD')}^0")
-    return _Search(regression, settings, checkout, executor, is_late, tell).run(latest)
+    commit = commit_of(revision := s.started.revision or "HEAD")
+    search = _Search(regression, settings, checkout, executor, is_late, tell)
+    found = search.run(checkout.git("rev-parse", f"{commit}^0"))
+    # No commit has the uncommitted changes, and these may be the cause.
+    return found if found.is_confirmed or commit == revision else replace(found, is_confirmed=None)
 
 
 class _Answer(NamedTuple):
