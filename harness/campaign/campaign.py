@@ -531,7 +531,9 @@ class Campaign:
 
     def _watch(self) -> None:
         running = self.executor.running
-        jobs, ended = sum(isinstance(each, Job) for each in running), self._counts.total()
+        # A job on another commit has no configuration, and is no part of the search.
+        jobs = sum(isinstance(each, Job) and bool(each.configuration) for each in running)
+        ended = self._counts.total()
         counts = [*self._counts.items(), ("to run", self.planner.left)]
         self.budget.counts = ", ".join(f"{number:,} {word}" for word, number in counts if number)
         self.budget.done_share = 0 if self.plan.shares else ended / max(1, ended + jobs + self.planner.left)

@@ -61,7 +61,7 @@ def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
     """
     now, before = s.report, next(reversed(list_reports(records)), None)
     earlier = before if before and before.campaign == now.campaign else None  # of the same campaign
-    body = _describe(plan, s, earlier.entries if earlier else ())
+    body = _describe(plan, s, (*earlier.entries, *(each.name for each in earlier.worse)) if earlier else ())
     _replace(s.folder, _render_summaries(s, body))
     with _tolerating(s.folder):
         green = find_green(records)
