@@ -531,8 +531,10 @@ class Campaign:
 
     def _watch(self) -> None:
         running = self.executor.running
-        # A job on another commit has no configuration, and is no part of the search.
-        jobs = sum(isinstance(each, Job) and bool(each.configuration) for each in running)
+        own = (
+            each for each in running if isinstance(each, Job)
+        )  # those on other commits are no part of the search
+        jobs = sum(bool(each.configuration) or isinstance(each, self_test.SabotagedJob) for each in own)
         ended = self._counts.total()
         counts = [*self._counts.items(), ("to run", self.planner.left)]
         self.budget.counts = ", ".join(f"{number:,} {word}" for word, number in counts if number)
