@@ -1,10 +1,9 @@
 """Counts the regressions that short nights report for real commits of the Dynamo store.
 
 First come nights whose commits change only the store's random choices. Each try then continues a copy of their log in a
-new clone. It has a day of six commits, of which one doubles the convergence time, and then such a day for the siblings.
-A commit counts as found if an entry names it within three nights, and stays open until ten nights after the second day's
-entry. All jobs have new seeds. Exits with 1 if the harmless nights make more than one entry, or if a commit is missed in
-more than a fifth of the tries.
+new clone, with a day of six commits, of which one makes a figure worse. It succeeds if an entry names that commit within
+three nights, and is still open after ten more nights, which have half as many jobs. All jobs have new seeds. Exits with 1
+if the harmless nights make more than one entry, or if more than a fifth of the tries of a commit fail.
 """
 
 import argparse
@@ -26,7 +25,6 @@ CAMPAIGN = """
 workloads: cart
 nemeses: [[partition, kill]]
 defaults: {time: 6s, nemesis_interval: 2s, rate: 50, nodes: 3, keys: 8, concurrency: 30}
-seeds: 12 new
 self_test: 0
 again: 0
 """
@@ -45,7 +43,7 @@ WORSE = {
 Repairs that wait double the convergence time. Writes that wait overlap more often, which triples the siblings.
 """
 
-COMMITS_A_DAY, BASELINE_MIN, FINDING_MAX = 6, 7, 3
+JOBS, COMMITS_A_DAY, BASELINE_MIN, FINDING_MAX = 12, 6, 12, 3
 
 
 class Runner:
@@ -55,7 +53,6 @@ class Runner:
         self.folder, self.code = folder, folder / "code"
         self.code.mkdir(parents=True)
         self.git("clone", "--quiet", "--shared", str(origin), ".")
-        (folder / "night.yaml").write_text(CAMPAIGN)
 
     def git(self, *words: str) -> str:
         command = ["git", "-c", "user.name=Bea", "-c", "user.email=bea@example.org", *words]
@@ -97,9 +94,10 @@ class Runner:
                 self.commit_harmless(changes_runs=place == reshuffling)
         return guilty
 
-    def run_night(self) -> list[dict]:
+    def run_night(self, jobs: int = JOBS) -> list[dict]:
         """Returns the open regressions after a campaign on one more harmless commit."""
         self.commit_harmless(changes_runs=True)
+        (self.folder / "night.yaml").write_text(f"{CAMPAIGN}seeds: {jobs} new\n")
         with (self.folder / "output").open("a") as output:
             subprocess.run(
                 [*SUNDER, "campaign", "night.yaml", "--workers", "1"],
@@ -113,29 +111,20 @@ class Runner:
         return [e for e in entries if e["kind"] == "regression" and e["status"] in ("new", "still open")]
 
 
-def try_commits(runner: Runner, later: int) -> set[str]:
-    """Returns the measures whose commits were found."""
-    nights, named = list[list[dict]](), dict[str, tuple[str, int]]()
-    for measure in WORSE:
-        guilty = runner.commit_day(measure)
-        for night in range(1, FINDING_MAX + 1):
-            nights.append(runner.run_night())
-            own = (e for e in nights[-1] if e["commit"] and guilty.startswith(e["commit"]["id"]))
-            if entry := next((each for each in own if each["measure"] == measure), None):
-                named[entry["id"]] = measure, night
-                factor = entry["after"] / entry["before"]
-                print(
-                    f"{runner.folder.name}: {measure} named in night {night}, {factor:.1f}-fold", flush=True
-                )
-                break
-    nights += [runner.run_night() for _ in range(later)]
-    kept = {each["measure"]: each["after"] / each["before"] for each in nights[-1] if each["id"] in named}
+def try_commit(runner: Runner, measure: str, later: int) -> bool:
+    guilty, nights, named = runner.commit_day(measure), list[list[dict]](), list[str]()
+    while not named and len(nights) < FINDING_MAX:
+        nights.append(runner.run_night())
+        own = (each for each in nights[-1] if each["measure"] == measure and each["commit"])
+        named = [each["id"] for each in own if guilty.startswith(each["commit"]["id"])]
+    print(f"{runner.folder.name}: {'named in' if named else 'not named by'} night {len(nights)}", flush=True)
+    nights += [runner.run_night(JOBS // 2) for _ in range(later if named else 0)]
+    kept = [f"{each['after'] / each['before']:.1f}-fold" for each in nights[-1] if each["id"] in named]
     others = {
         e["id"]: e["commit"] and e["commit"]["subject"] for n in nights for e in n if e["id"] not in named
     }
-    said = ", ".join(f"{measure} ({factor:.1f}-fold)" for measure, factor in kept.items())
-    print(f"{runner.folder.name}: open {later} nights later: {said}; other entries: {others}", flush=True)
-    return {*kept}
+    print(f"{runner.folder.name}: open at the end: {kept}; other entries: {others}", flush=True)
+    return bool(kept)
 
 
 def main() -> int:
@@ -145,18 +134,17 @@ def main() -> int:
         parser.add_argument(f"--{name}", type=int, default=default)
     asked = parser.parse_args()
     folder, first = asked.folder.resolve(), min(BASELINE_MIN, asked.nights)
-    quiet, false, tries = Runner(folder / "harmless", TOP), set[str](), []
+    quiet, false, tries = Runner(folder / "harmless", TOP), set[str](), {name: [] for name in WORSE}
     with ThreadPoolExecutor(asked.workers) as pool:
         for night in range(1, asked.nights + 1):
             false |= {each["id"] for each in quiet.run_night()}
-            if first <= night < first + asked.tries:
-                tries.append(
-                    pool.submit(try_commits, quiet.copy(folder / f"try-{len(tries) + 1}"), asked.later)
-                )
+            for measure, own in tries.items() if first <= night < first + asked.tries else ():
+                runner = quiet.copy(folder / f"{measure}-{len(own) + 1}")
+                own.append(pool.submit(try_commit, runner, measure, asked.later))
         print(f"{asked.nights} harmless nights: {len(false)} entries", *sorted(false), flush=True)
-    found = {measure: sum(measure in each.result() for each in tries) for measure in WORSE}
-    print(*(f"{measure}: {number} of {len(tries)} tries" for measure, number in found.items()), sep="\n")
-    return int(len(false) > 1 or 5 * min(found.values()) < 4 * len(tries))
+    found = {measure: sum(each.result() for each in own) for measure, own in tries.items()}
+    print(*(f"{measure}: {number} of {asked.tries} tries" for measure, number in found.items()), sep="\n")
+    return int(len(false) > 1 or 5 * min(found.values()) < 4 * asked.tries)
 
 
 if __name__ == "__main__":
