@@ -255,6 +255,7 @@ class Campaign:
                     self.self_test.keep(job, answer)
                     continue
                 outcome = job.judge(answer)
+                self._hash_inputs(outcome.inputs)
                 if self.planner.retry(job, outcome):
                     self._keep(job, replace(outcome, verdict=None, failures=()))
                 else:
@@ -508,7 +509,6 @@ class Campaign:
             if min(self._folders[each] for each in kinds) > FOLDERS_MAX:
                 outcome = replace(outcome, run="")
         self.log.append(outcome, job=job)
-        self._hash_inputs(outcome.inputs)
         with suppress(OSError):
             if not outcome.run:
                 discard_folder(folder)
