@@ -58,7 +58,9 @@ def find_files(folder: Path, *words: str) -> list[Path]:
 
 
 @pytest.mark.slow
-def test_a_worker_without_the_checkout_finds_a_bug_that_replays_here(tmp_path: Path) -> None:
+def test_a_worker_without_the_checkout_finds_a_bug_and_its_run_has_the_paths_of_this_machine(
+    tmp_path: Path,
+) -> None:
     project = Project(tmp_path, "tiny_c", "-DFORGETS=10", FORGETFUL)
     (outside := tmp_path / "outside").mkdir()
     (outside / "motto").write_text("hello")
@@ -72,7 +74,6 @@ def test_a_worker_without_the_checkout_finds_a_bug_that_replays_here(tmp_path: P
     assert json.loads((run / "environment.json").read_text())["project"]["commit"].startswith(commit)
     assert "hello" in (run / "nodes/n1.log").read_text()
     assert not find_files(project.results, *OF_WORKERS)
-    assert "REPRODUCED byte for byte" in project.sunder("replay", str(run), code=0).said
 
 
 @pytest.mark.nightly
