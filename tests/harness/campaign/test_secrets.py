@@ -208,9 +208,7 @@ def test_a_bug_is_shrunk_traced_and_fixed_while_its_secret_is_rotated(tmp_path):
     project = Project(tmp_path, "tiny", "", POWER_LOSSES)
     store = project.folder / "store.py"
     option = 'licence = sunder.option("unlocks it", "", secret=True)\n    threads ='
-    check = (
-        'assert self.licence.startswith("zq9-")\n        runtime.log(self.licence)\n        return Server('
-    )
+    check = 'assert self.licence.startswith("zq9")\n        runtime.log(self.licence)\n        return Server('
     store.write_text(store.read_text().replace("threads =", option).replace("return Server(", check))
     project.commit("Need a licence")
     guilty = project.commit("Write faster", "no-sync")
