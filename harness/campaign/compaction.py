@@ -88,7 +88,11 @@ def _sort_into_entries(
     entries_of, examples = defaultdict[object, set[object]](set), set[object]()
     for number, own in enumerate(list_views(records)):
         undecided = [each for each in own if not isinstance(each, Closed)]
-        views = [(own, notes), (undecided, {})] if notes or len(undecided) < len(own) else [(own, notes)]
+        views = (
+            [(own, notes), (undecided, dict[str, Note]())]
+            if notes or len(undecided) < len(own)
+            else [(own, notes)]
+        )
         for place, view in enumerate(views):
             for entry in list_entries(*view):
                 examples.add(entry.example.job.key)

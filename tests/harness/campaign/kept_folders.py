@@ -21,7 +21,9 @@ def restore_old_nights(project: Path = Path()) -> None:
 
 
 def measure(folder: Path) -> int:
-    return 1024 * int(subprocess.check_output(["du", "-sk", folder]).split()[0])
+    """Returns its disk space in bytes, or 0 if it is missing. Files may disappear meanwhile."""
+    said = subprocess.run(["du", "-sk", folder], capture_output=True, check=False).stdout
+    return 1024 * int(said.split()[0]) if said else 0
 
 
 def read_rows(page: Path) -> list[dict]:

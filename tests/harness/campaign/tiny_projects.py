@@ -79,6 +79,11 @@ class Project:
         self.git("commit", "--quiet", "--message", subject)
         return self.git("rev-parse", "--short", "HEAD")
 
+    def move_to_runner(self, folder: Path) -> None:
+        """Goes on in a fresh clone, as a CI service does. It has no runs, no build, and no state of sunder."""
+        self.git("clone", "--quiet", ".", str(clone := folder / "project"))
+        self.folder, self.variables["XDG_STATE_HOME"] = clone, str(folder / "state")
+
     def start(self, *words: str) -> subprocess.Popen[str]:
         """Starts a command in a process group of its own."""
         return subprocess.Popen(
