@@ -121,7 +121,8 @@ class NotRun(Enum):
 class AnyWorker(Protocol):
     """Runs one task at a time, on this machine or on another one."""
 
-    machine: str
+    @property
+    def machine(self) -> str: ...
 
     def run(self, task: Task, build: Build, is_late: Callable[[], bool]) -> Any: ...
 

@@ -3,7 +3,7 @@
 What is sent (needs.py, bundle.py)
     Everything is built on this machine. A process with that build then lists the files and variables that a task needs.
     Those form the build's *bundle*. It grows if a later task needs more, and each worker gets each file of it once.
-    Options and variables travel with each task, and are written to no file. So do the secrets that occur in the bundle,
+    Options and variables travel with each task, and not in the bundle. So do the secrets that occur in the bundle,
     which the worker must mask.
 
 Where it lands (remote.py)

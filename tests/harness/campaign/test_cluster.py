@@ -211,10 +211,10 @@ def test_a_worker_builds_the_images_of_a_compose_file_and_removes_them(tmp_path:
         assert running.poll() is None, finish(running).said
         finish(running, code=1)
         wait_for(lambda: not any(OF_WORKERS[0] in each for each in list_tags()), 60)
+        assert "REPRODUCED" in project.sunder(*shlex.split(project.entries[0]["command"])[1:], code=0).said
         [own] = list_tags()
         docker.images.remove(own)
     assert sent == {*files, "client.py", "server", "sunder.yaml"} - {"prod.env"}
-    assert "REPRODUCED" in project.sunder(*shlex.split(project.entries[0]["command"])[1:], code=0).said
 
 
 def test_a_script_brings_the_files_that_it_names_and_no_others(
