@@ -570,9 +570,13 @@ class _Copies:
 
 
 def _find_fault_ns(case: Case, event: Event, *families: str) -> int:
-    """Returns when the next fault of these families began on the node of an event, or NEVER."""
-    starts = (each.start_ns for each in case.faults if each.family in families and event.node in each.effects)
-    return min((each for each in starts if each >= event.at_ns), default=NEVER)
+    """Returns when a fault of these families next began or ended on the node of an event, or NEVER.
+
+    A node may still write after its power is cut, but no sync completes until its restart.
+    """
+    own = (each for each in case.faults if each.family in families and event.node in each.effects)
+    times = (time for each in own for time in (each.start_ns, each.find_last_ns(event.node)))
+    return min((each for each in times if each >= event.at_ns), default=NEVER)
 
 
 def _sync(copies: Sequence[Copy], event: Event, done_ns: int) -> None:
