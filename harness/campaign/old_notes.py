@@ -3,7 +3,7 @@
 | the id of the note                | it covers an entry with one of its symptoms, if             |
 |-----------------------------------|-------------------------------------------------------------|
 | a commit, `1e328a07`              | the entry is traced to this commit                          |
-| a bug, `set_full/lost+kill`       | the entry needs the same faults, or all its runs have them  |
+| a bug, `set_full/lost+kill`       | shrinking has shown that the entry needs the same faults    |
 | a fingerprint, `set_full/lost`    | all its runs show one of the note's fingerprints            |
 
 The fingerprint of an alarm had no error, so its note covers each error at its frames, as it always did.
@@ -54,10 +54,8 @@ def _inherit(name: str, note: Note, entry: Shown) -> Note | None:
     elif "+" not in name:
         is_seen = all(_has_shown(job, entry.failure, kinds) for job in entry.jobs)
         is_covered = is_seen and (needs is None or not then.faults or then.allow(needs))
-    elif needs is None:
-        is_covered = all(job.conditions.allow(then) for job in entry.jobs)
-    else:
-        is_covered = needs.effects == then.effects and needs.allow(then)
+    else:  # a muted symptom is never shrunk, so it would hide any other bug in runs with these faults
+        is_covered = needs is not None and needs.effects == then.effects and needs.allow(then)
     seen = {each.symptom for job in entry.jobs for each, _ in job.failures if each.is_named(symptoms)}
     heir = replace(note, symptoms=tuple(sorted(seen)), conditions=then, fingerprints=None, version=2)
     return heir if is_covered else None

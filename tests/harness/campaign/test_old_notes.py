@@ -75,8 +75,12 @@ def test_the_mute_of_a_bug(is_green, release, night, expected):
     assert is_green(BUG[release], night) is expected
 
 
-def test_the_earliest_mute_of_a_bug_needs_no_shrinking(is_green):
-    assert is_green(BUG["da7f0f59f"], [red("r", CLOBBERED, conditions=having("kill", "partition", "clock"))])
+@pytest.mark.parametrize("release", BUG)
+def test_only_shrinking_tells_whether_a_run_with_more_faults_has_the_muted_bug(is_green, release):
+    job = red("s", CLOBBERED, conditions=having("kill", "partition", "power-loss"))
+    assert not is_green(BUG[release], [job])
+    assert is_green(BUG[release], [job, small("s", BOTH, CLOBBERED)])
+    assert not is_green(BUG[release], [job, small("s", POWER, CLOBBERED), *shrunk(BOTH, CLOBBERED)])
 
 
 @pytest.mark.parametrize(
