@@ -7,7 +7,7 @@ Every reader follows the same rules:
 - Newer data is refused by `Format.check`, before it is decoded. It is never skipped as damaged, and never overwritten.
 
 Raise a version if an earlier release would misread the data, or lose a part of it by writing it again. Then add a sample
-to tests/stored/. The store runs without this package, so store/log.py has the version of its log.
+with tests/stored/record.py. The store runs without this package, so store/log.py has the version of its log.
 """
 
 from pathlib import Path
@@ -53,5 +53,5 @@ CAPTURE = Format("capture", 2)
 NEEDS = Format("experiment", 2)
 STACKS = Format("stack", 1)
 ATTEMPTS = Format("attempt", 2)
-CAMPAIGN_LOG = Format("campaign log", 2)
+CAMPAIGN_LOG = Format("campaign log", 3)
 NOTES = Format("note", 2)

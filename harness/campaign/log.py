@@ -98,6 +98,7 @@ class Log:
     def _read_rows(self) -> Iterator[_Row]:
         for is_routine, row in self._connection.execute(_READ):
             content = zlib.decompress(row)
+            CAMPAIGN_LOG.check(msgspec.msgpack.decode(content, type=Stamp).version, NewerLog)
             for each in msgspec.msgpack.decode(content, type=_Pack).packed or [content]:
                 yield is_routine, bytes(each)
 
@@ -266,9 +267,12 @@ def _decode(
 ) -> Any:
     version = msgspec.msgpack.decode(content, type=Stamp).version
     CAMPAIGN_LOG.check(version, NewerLog)
-    if version == CAMPAIGN_LOG.version:
+    if version > 1:  # version 3 has only added to version 2
         return decoder.decode(content)
-    return msgspec.convert(migrate(msgspec.msgpack.decode(content, type=dict[str, Any])), decoder.type)
+    try:
+        return msgspec.convert(migrate(msgspec.msgpack.decode(content, type=dict[str, Any])), decoder.type)
+    except (TypeError, ValueError, LookupError, AttributeError) as problem:
+        raise msgspec.ValidationError(f"a record of version 1 cannot be converted: {problem}") from None
 
 
 @contextmanager
@@ -287,6 +291,16 @@ def _explaining(path: Path) -> Generator[None]:
         raise NotWritten(f"cannot write {path} ({problem}): {remedy}") from None
     except (sqlite3.DatabaseError, zlib.error, msgspec.MsgspecError) as problem:
         raise UsageError(f"{path} is damaged ({problem}): move it away") from None
+
+
+def describe_unread(folder: Path) -> str:
+    """Returns a sentence if the folder has only the database that preceded the log, and otherwise ""."""
+    if (folder / FILE).exists() or not (file := folder / "campaign.sqlite").exists():
+        return ""
+    return (
+        f"{file} is from a release whose campaigns cannot be continued: "
+        "its runs and your notes still open, but a new campaign must find its bugs again"
+    )
 
 
 @contextmanager

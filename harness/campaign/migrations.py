@@ -10,6 +10,9 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.judging.migrations import migrate_failure, migrate_fingerprint
 from sunder.history.op import BUILT_IN
 
+ANY_SYSTEM = ""
+"""Has the outage of an old report, until renames.py finds its system."""
+
 _MEMBERS = re.compile(r"members (?:within (\S+) s|without agreement)")
 _COMMIT = re.compile(r"[0-9a-f]{7,40}")
 _OPTION = re.compile(r"([^=,]+)=(.*?)(?:,(?=[^=,]+=)|$)")
@@ -18,6 +21,7 @@ _OPTION = re.compile(r"([^=,]+)=(.*?)(?:,(?=[^=,]+=)|$)")
 def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
     """Returns a record of version 1 in today's form. Its `type` is the name of its class in records.py."""
     _convert_tallies(record)
+    _convert_longest_times(record)
     _convert_settings(record.get("settings"), *record.get("configurations", {}).values())
     if "failures" in record:
         record["failures"] = [
@@ -84,6 +88,18 @@ def _convert_tallies(record: dict[str, Any]) -> None:
                 "longest_seconds": max(times),
                 "never": catchups.count(None),
             }
+
+
+def _convert_longest_times(report: dict[str, Any]) -> None:
+    """The earliest reports have only the longest convergence time of each system, and the longest outage of all."""
+    times = report.pop("convergence_seconds", {})
+    for system, seconds in times.items():
+        report.setdefault("figures", {})[system] = {
+            "convergence": {"rounds": 0, "median_seconds": None, "longest_seconds": seconds},
+            "compared_answers": system != BUILT_IN,
+        }
+    if seconds := report.pop("outage_seconds", None):
+        report.setdefault("figures", {})[ANY_SYSTEM] = {"outage_seconds": seconds}
 
 
 def _has_compared_answers(figures: dict[str, Any], system: str) -> bool:

@@ -334,7 +334,8 @@ class Convergence(msgspec.Struct, frozen=True):
     """The convergence times of the heals that left something to repair. One without agreement counts as the slowest."""
 
     rounds: int
-    median_seconds: float
+    median_seconds: float | None
+    """None if an early release has recorded only the longest time."""
     longest_seconds: float
     never: int = 0
     """The number of rounds without agreement."""

@@ -11,8 +11,18 @@ from functools import cache
 from msgspec.structs import replace
 
 from sunder.checkers.health.origins import name_error
+from sunder.harness.campaign.migrations import ANY_SYSTEM
 from sunder.harness.campaign.notes import Note
-from sunder.harness.campaign.records import AnyRecord, Closed, Outcome, Reported, SmallRun, Started, Trace
+from sunder.harness.campaign.records import (
+    AnyRecord,
+    Closed,
+    Outcome,
+    Reported,
+    SmallRun,
+    Started,
+    Totals,
+    Trace,
+)
 from sunder.harness.judging.failure import Failure
 from sunder.harness.judging.migrations import find_old_symptom
 
@@ -42,6 +52,7 @@ def follow_records(records: Sequence[AnyRecord]) -> list[AnyRecord]:
     """Returns the records of a log with today's names."""
     jobs = {each.run: each for each in records if isinstance(each, Outcome) and each.is_migrated}
     names = _Names(_list_failures(jobs.values()))
+    started = {each.campaign: each for each in records if isinstance(each, Started)}
 
     def follow(record: AnyRecord) -> Iterator[AnyRecord]:
         match record:
@@ -62,11 +73,22 @@ def follow_records(records: Sequence[AnyRecord]) -> list[AnyRecord]:
                     replace(record, entry=each, symptoms=symptoms) for each in names.follow(record.entry)
                 )
             case Reported():
-                yield replace(record, entries=names.follow(*record.entries))
+                figures = _place_outage(record.figures, started.get(record.campaign))
+                yield replace(record, entries=names.follow(*record.entries), figures=figures)
             case _:
                 yield record
 
     return [new for each in records for new in (follow(each) if each.is_migrated else [each])]
+
+
+def _place_outage(figures: Mapping[str, Totals], started: Started | None) -> dict[str, Totals]:
+    """Gives an outage without a system to the only system of its campaign. Leaves it out if there were several."""
+    found = dict(figures)
+    systems = {each.system for each in started.configurations.values()} if started else set[str]()
+    if (unplaced := found.pop(ANY_SYSTEM, None)) and len(systems) == 1:
+        [system] = systems
+        found[system] = replace(found.get(system, Totals()), outage_seconds=unplaced.outage_seconds)
+    return found
 
 
 def follow_notes(notes: Mapping[str, Note], records: Sequence[AnyRecord]) -> dict[str, Note]:

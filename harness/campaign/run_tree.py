@@ -61,7 +61,8 @@ def find_own_file(run: Path) -> Path | None:
     for path in sorted(run.iterdir()):
         if path.is_symlink():
             return path
-        if path.is_dir() and _SMALL_RUN.fullmatch(path.name):
+        # The earliest releases gave a small run no hash, but saved its conditions.
+        if path.is_dir() and (_SMALL_RUN.fullmatch(path.name) or (path / "conditions.json").is_file()):
             if found := find_own_file(path):
                 return found
         elif not (path.name in run_files.NAMES or path.name in more or _TEMPORARY.fullmatch(path.name)):

@@ -43,7 +43,7 @@ NAMES = frozenset(
     {HISTORY, SCHEDULE, RESULTS, SETTINGS, ENVIRONMENT, REPORT, FAULTS, CAPTURE, CHANGES, UNUSUAL, NEEDS}
     | {STACKS, WHY, LOG, DEBUG, KEPT, COLLECTED, NODES, CLIENT}
     | {"attempts", "attempts.jsonl", "bug.sunder", "clients.log", "metrics.jsonl", "test_bug.py"}
-    | {"lockstep-trace.gz"}
+    | {"lockstep-trace.gz", "conditions.json"}
 )
 """What sunder usually writes into a run folder. It takes other files for the user's, and then never deletes that run."""
 

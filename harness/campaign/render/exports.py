@@ -197,7 +197,7 @@ def metrics(s: Summary) -> str:
     }
     gauge("siblings", "Values that answers showed twice, or after their replacement.", siblings)
     longest = {own: each.longest_seconds for own, each in times.items()}
-    medians = {own: each.median_seconds for own, each in times.items()}
+    medians = {own: each.median_seconds or 0 for own, each in times.items()}
     gauge("convergence_seconds", "Longest time from a heal until all replicas agreed.", longest)
     gauge(
         "convergence_median_seconds", "The median of these times, if there was something to repair.", medians

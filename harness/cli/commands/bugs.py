@@ -127,7 +127,7 @@ def list_entries(folder: Path, summary: Summary | None) -> int:
     """Prints the entries that are not closed, and the open regressions."""
     worse = [each for each in summary.regressions if each.is_open] if summary else []
     if summary is None or (all(each.is_closed for each in summary.entries) and not worse):
-        screen.note(f"no bug is open in {folder}")
+        screen.note(log.describe_unread(folder) or f"no bug is open in {folder}")
         return exits.VALID
     for entry in (each for each in summary.entries if not each.is_closed):
         screen.out(f"{entry.id}  ({text.noun(entry)})")

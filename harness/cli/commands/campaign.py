@@ -344,6 +344,8 @@ def run_campaign(
         cluster = stack.enter_context(connect(address)) if address is not None else None
         stack.enter_context(log.lock(plan.folder))
         stack.enter_context(freeze_code(revision()))
+        if unread := log.describe_unread(plan.folder):
+            screen.note(unread)
         running = Campaign(plan, stack.enter_context(log.open_log(plan.folder)), budget, cluster)
         stack.enter_context(closing(running.executor))
         if running.begin(source, resume=resume) and resume:

@@ -134,7 +134,7 @@ def test_the_trend_has_dates_and_commits_and_shows_killed_campaigns_and_missing_
     killed = Night(change(s.earlier[0].started, state="killed"), Reported(at=day(1), verdict=Valid.UNKNOWN))
     trend = find(replace(s, earlier=[killed]), "trend")
     assert (
-        '<a href="campaign-1.html"><title>Campaign 1 (2027-01-01 00:00 UTC, 1a2b3c4, killed): not measured'
+        '<a href="campaign-1.html"><title>Campaign 1 (2027-01-01 00:00 UTC, 1a2b3c4, killed): not recorded'
         in trend
     )
     assert 'class="partial"' in trend and "Jan 2 1a2b3c4" in read(trend)

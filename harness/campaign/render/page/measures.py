@@ -93,9 +93,8 @@ def _list_tiles(
         )
     if time := figures.convergence:
         tone, heals = Valid.UNKNOWN if CONVERGENCE in worse else None, count(time.rounds, "heal")
-        yield Tile(
-            MEDIAN, format_seconds(time.median_seconds), f"after {heals} with something to repair", tone
-        )
+        if (median := time.median_seconds) is not None:
+            yield Tile(MEDIAN, format_seconds(median), f"after {heals} with something to repair", tone)
         # A heal without agreement is not a failure by itself: even in a valid job, the next fault may come before the
         # replicas agree.
         note = f"no agreement after {time.never:,} of {heals}" if time.never else "in the slowest job"

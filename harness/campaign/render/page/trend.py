@@ -34,7 +34,7 @@ WORSE = "tone-unknown"
 STOPPED = {"running": "not ended", "killed": "killed", "interrupted": "interrupted", "failed": "failed"}
 
 
-UNMEASURED = Bar("not measured", 0, None)
+UNMEASURED = Bar("not recorded", 0, None)
 
 
 class Series(NamedTuple):
@@ -56,7 +56,7 @@ def render(s: Summary) -> Markup:
     if any(each.started.state in STOPPED for each in recent):
         lead += " A dashed frame marks a campaign that did not reach its end."
     if any(bar.upper is None for each in figures for bar in each.bars):
-        lead += " A dash means that nothing was measured."
+        lead += " A dash means that nothing was recorded."
     if any(bar.style == WORSE for each in figures for bar in each.bars):
         lead += " An amber bar has an open regression."
     year = None
@@ -165,6 +165,8 @@ def _read_count(number: int | None) -> Bar:
 def _read_convergence(figures: Totals) -> Bar:
     if (time := figures.convergence) is None:
         return UNMEASURED
+    if time.median_seconds is None:
+        return Bar(f"median and 99th percentile not recorded, longest {format_longest(time)}", 0, None)
     tail = "not recorded" if time.p99_seconds is None else format_seconds(time.p99_seconds)
     words = f"median {format_seconds(time.median_seconds)}, 99th percentile {tail}, longest {format_longest(time)}"
     words += f", no agreement after {count(time.never, 'heal')}" if time.never else ""
