@@ -9,9 +9,12 @@ import msgspec
 import pytest
 from commands import python
 from node_processes import NodeProcesses, free_ports
+from stored_samples import unpack
 
 from sunder.store.__main__ import load
 from sunder.store.config import Config
+from sunder.store.log import VERSION
+from sunder.store.server.process import Identity
 
 
 def python_m_store(*arguments: str) -> tuple[int, str, str]:
@@ -153,3 +156,24 @@ def test_a_flipped_bit_does_not_make_the_data_look_like_that_of_another_ring(tmp
         file.write_bytes(damaged)
         ring.start("a")
         assert file.read_bytes() == intact
+
+
+@pytest.mark.slow
+def test_the_directory_of_the_oldest_release_opens(tmp_path: Path) -> None:
+    unpack("da7f0f59f/dynamo.tar.xz", tmp_path)
+    (tmp_path / "node").rename(tmp_path / "a")
+    with NodeProcesses(tmp_path, "a", n=1, r=1, w=1) as ring:
+        assert ring.get("a", "k").body == b"kept"
+
+
+def test_the_directory_of_a_later_release_is_refused_and_not_changed(tmp_path: Path) -> None:
+    (folder := tmp_path / "a").mkdir()
+    identity = Identity("a", 32, 0, version=VERSION + 1).with_checksum()
+    files = {"identity": msgspec.json.encode(identity), "log-000001": b"another format"}
+    for name, content in files.items():
+        (folder / name).write_bytes(content)
+    status, _, complaint = python_m_store("--config", configured(tmp_path))
+    assert (status, complaint.endswith(": upgrade sunder\n"), complaint.count("\n")) == (254, True, 1)
+    assert {name: (folder / name).read_bytes() for name in files} == files
+    flipped = msgspec.structs.replace(Identity("a", 32, 0).with_checksum(), version=3)
+    assert flipped != flipped.with_checksum()

@@ -8,16 +8,16 @@ import json
 import re
 import shlex
 import subprocess
-import tarfile
 import zlib
 from pathlib import Path
 from urllib.parse import unquote
 
+from stored_samples import unpack
+
 
 def restore_old_nights(project: Path = Path()) -> None:
     """Unpacks what 204e5984b has left of two nights on `tiny`: `runs`, and notes that mute one of its two bugs."""
-    with tarfile.open(Path(__file__).with_name("frozen_logs") / "204e5984b-tiny.tar.xz") as archive:
-        archive.extractall(project, filter="data")
+    unpack("204e5984b/tiny.tar.xz", project)
 
 
 def measure(folder: Path) -> int:

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from campaign_scenes import DIVERGED, LOST, PANIC, STALE, day, green, having, red, small
 from msgspec.structs import replace
+from stored_samples import STORED
 
 from sunder.harness.campaign import log, notes, retention
 from sunder.harness.campaign.notes import Note
@@ -157,9 +158,9 @@ def test_the_file_alone_has_each_failure_of_a_running_campaign(tmp_path: Path) -
 def test_the_log_and_the_notes_of_an_earlier_release_mean_the_same_afterwards(
     tmp_path: Path, name: str
 ) -> None:
-    frozen = Path(__file__).with_name("frozen_logs")
-    (tmp_path / log.FILE).write_bytes(lzma.decompress((frozen / f"204e5984b-{name}.sqlite.xz").read_bytes()))
-    decided = notes.read(frozen / f"204e5984b-{name}.bugs.json")
+    frozen = STORED / "204e5984b"
+    (tmp_path / log.FILE).write_bytes(lzma.decompress((frozen / f"{name}.sqlite.xz").read_bytes()))
+    decided = notes.read(frozen / f"{name}.bugs.json")
     with log.open_log(tmp_path) as opened:
         begin_night(opened, 1)
     before = describe(tmp_path, decided)

@@ -10,6 +10,7 @@ from campaign_scenes import day, green, red, summarize
 from commands import printed
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from stored_samples import STORED
 
 import sunder
 from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts
@@ -144,7 +145,7 @@ def test_every_output_says_if_only_answers_were_compared():
 
 def test_an_old_log_keeps_its_counts(tmp_path):
     """204e5984b wrote this log, for two jobs with the planted bug `client-actor`."""
-    packed = Path(__file__).with_name("frozen_logs") / "204e5984b.sqlite.xz"
+    packed = STORED / "204e5984b/counts.sqlite.xz"
     (tmp_path / log.FILE).write_bytes(lzma.decompress(packed.read_bytes()))
     with log.open_log(tmp_path) as opened:
         [report], summary = opened.select(Reported), triage(tmp_path, opened.records, {}, day(9))

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from campaign_scenes import day, green, red, summarize
 from msgspec.structs import replace
+from stored_samples import STORED
 
 from sunder.checkers.figures.counts import ReadCounts, SiblingCounts
 from sunder.harness.campaign import log
@@ -136,7 +137,7 @@ def test_a_pull_request_has_no_regression_and_is_in_no_baseline():
 
 
 def test_a_log_of_204e5984b_is_a_baseline(tmp_path):
-    frozen = Path(__file__).with_name("frozen_logs") / "204e5984b.sqlite.xz"
+    frozen = STORED / "204e5984b/counts.sqlite.xz"
     (tmp_path / log.FILE).write_bytes(lzma.decompress(frozen.read_bytes()))
     with log.open_log(tmp_path) as opened:
         records = opened.records

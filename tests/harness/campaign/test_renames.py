@@ -6,12 +6,12 @@ watches miss changes. In `panic`, an assertion in the function `answer` fails.
 
 import lzma
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from commands import printed
 from failures import make_failure
 from msgspec.structs import replace
+from stored_samples import STORED
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import log, notes
@@ -21,7 +21,7 @@ from sunder.harness.campaign.records import Closed, Outcome, Reported, Started, 
 from sunder.harness.campaign.renames import follow_records
 from sunder.harness.judging.failure import Failure
 
-FROZEN = Path(__file__).with_name("frozen_logs")
+FROZEN = STORED / "204e5984b"
 
 MISSED, LOST = make_failure("tiny", "watch", "lost"), make_failure("tiny", "linearizability", "lost")
 SEEN, UNSEEN = (
@@ -31,7 +31,7 @@ SEEN, UNSEEN = (
 
 
 def read_log(folder, name):
-    (folder / log.FILE).write_bytes(lzma.decompress((FROZEN / f"204e5984b-{name}.sqlite.xz").read_bytes()))
+    (folder / log.FILE).write_bytes(lzma.decompress((FROZEN / f"{name}.sqlite.xz").read_bytes()))
     with log.open_log(folder) as opened:
         return opened.records
 
@@ -48,7 +48,7 @@ def add_night(records, *failures):
 
 
 def list_accepted(records, name):
-    muted = notes.read(FROZEN / f"204e5984b-{name}.bugs.json")
+    muted = notes.read(FROZEN / f"{name}.bugs.json")
     return {each.failure: each.is_accepted for each in list_entries(records, muted)}
 
 
@@ -87,7 +87,7 @@ def test_an_old_mute_can_be_cleared_by_todays_name(tmp_path):
     read_log(tmp_path, "watch")
     with log.open_log(tmp_path) as opened:
         opened.append(replace(opened.select(Started)[-1], notes_file="tiny.bugs.json"))
-    (file := tmp_path / "tiny.bugs.json").write_bytes((FROZEN / "204e5984b-watch.bugs.json").read_bytes())
+    (file := tmp_path / "tiny.bugs.json").write_bytes((FROZEN / "watch.bugs.json").read_bytes())
     printed(["bugs", str(tmp_path), MISSED.symptom, "--assign", "storage"])
     assert {name: str(each) for name, each in notes.read(file).items()} == {
         MISSED.symptom: "assigned to storage, muted"
