@@ -352,7 +352,7 @@ class _Copies:
                 and ledger.find_stage(node, at) == "written"
             ):
                 hits.setdefault(node, at)
-        if not (found := hits and self._accuse_acknowledgement()):
+        if not (found := self._accuse_acknowledgement() if hits else None):
             at = case.traffic.between(-NEVER, write.end_ns)[-1]
             stages = f"{self._write} was acknowledged at {clock(write.end_ns)}. By then, {ledger.describe_stages(at)}."
             found = replace(answer, clues=[*answer.clues[:1], stages, *answer.clues[1:]])

@@ -221,14 +221,18 @@ def test_the_oldest_run_can_be_replayed(restore):
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_work_goes_on_after_an_upgrade(restore, release):
     small = restore(release)
-    for words in (
-        ("replay", small),
-        ("shrink", "small.sunder"),
-        ("campaign", "nightly.yaml", "--plant", BUG, "--workers", "1"),
-        ("prune", "--keep", "0", "--yes"),
-    ):
+
+    def run(*words, code=0):
         done = python("-m", "sunder", *words, at=Path.cwd())
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert done.returncode == code, done.stdout + done.stderr
+        return " ".join(done.stdout.split())
+
+    run("replay", small)
+    run("shrink", "small.sunder")
+    # The only job fails again. It is muted, so the night is not red, but proves nothing.
+    assert "known or muted" in run("campaign", "nightly.yaml", "--plant", BUG, "--workers", "1", code=2)
+    run("prune", "--keep", "0", "--yes")
+    assert "muted" in run("bugs", NIGHTLY)
 
 
 # What cannot be read
