@@ -145,18 +145,17 @@ def list_failures(system: str, verdicts: Sequence[Verdict]) -> dict[Failure, str
 def relate(system: str, anomalies: Iterable[Anomaly]) -> tuple[tuple[str, ...], ...]:
     """Sorts the symptoms of a run that concern data into groups that probably have one cause: they share a key.
 
-    An anomaly without a key concerns those that its checker names elsewhere, or else all keys.
+    The anomalies of one checker break one guarantee, so each counts for all keys that this checker names, or for any key
+    if it names none. The exception is a checker of replicas, whose kinds watch different mechanisms.
     """
     pairs = ((Failure.of(system, each), each.key) for each in anomalies)
     found = [(each, key) for each, key in pairs if each.family is Category.WRONG_ANSWER]
-    named = defaultdict[str, set[str]](set)
+    named, keys = defaultdict[str, set[str]](set), defaultdict[str, set[str]](set)
     for each, key in found:
         named[each.checker].update([] if key is None else [repr(key)])
-    keys = defaultdict[str, set[str]](set)
     for each, key in found:
-        keys[each.symptom] |= (
-            {repr(key)} if key is not None else named[each.checker] or {""}.union(*named.values())
-        )
+        is_own = key is not None and find_checker(each.checker).subject == "replicas"
+        keys[each.symptom] |= {repr(key)} if is_own else named[each.checker] or {""}.union(*named.values())
     groups = list[list[str]]()
     for symptom, own in keys.items():
         joined = [group for group in groups if any(own & keys[each] for each in group)]

@@ -75,6 +75,8 @@ def sight(source: str, failure: Failure) -> Sighting:
         ("lost:x stale:y diverged:x diverged:y", ["diverged stale lost"]),
         ("lost:x diverged:y digests:", ["digests diverged", "lost"]),
         ("lost:x stale:y digests:", ["digests stale lost"]),
+        ("stale:x phantom:y", ["phantom stale"]),
+        ("diverged:x undelivered:y", ["diverged", "undelivered"]),
         ("lost: stale:", ["stale lost"]),
         ("lost:x stale:y outage:x outage:y", ["stale", "lost"]),
     ],
@@ -82,6 +84,8 @@ def sight(source: str, failure: Failure) -> Sighting:
 def test_failures_of_one_run_are_related_if_they_share_a_key(anomalies: str, groups: list[str]) -> None:
     failures = {"lost": LOST, "stale": STALE, "diverged": DIVERGED}
     failures["digests"] = make_failure("dynamo", "convergence", "digests-differ")
+    failures["undelivered"] = make_failure("dynamo", "convergence", "undelivered")
+    failures["phantom"] = make_failure("dynamo", "linearizability", "phantom")
     failures["outage"] = make_failure("dynamo", "availability", "unavailable-after-heal")
     pairs = ((failures[each.split(":")[0]], each.split(":")[1] or None) for each in anomalies.split())
     found = relate("dynamo", [make_anomaly(f.checker, kind=f.kind, key=key, message="") for f, key in pairs])
