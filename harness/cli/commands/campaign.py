@@ -43,7 +43,8 @@ from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
 from sunder.harness.config.objects import list_own_options
-from sunder.harness.config.project.file import ProjectFile
+from sunder.harness.config.project.file import ProjectFile, read_project
+from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
@@ -150,7 +151,7 @@ def campaign(
             source = build(repository, budget, runs, is_night=not (since or resume), traces=not no_shrink)
         # Load plugins only now, because a client may be a program that the build makes.
         for name in (*plugin_names, *([str(project.path)] if project else [])):
-            load(name, budget, builds=dry_run or not (project and repository))
+            load(name, budget, builds=dry_run or not (repository and repository.project))
         if client:  # only its code has the name
             prepare(plugins.system_in(str(client)))
         budget.tell("preparing: a smoke test, and the list of jobs")
@@ -200,11 +201,12 @@ class Subject(NamedTuple):
         return self.file and config.read_header(self.file)
 
     def find_repository(self, plugin_names: Sequence[str]) -> Repository | None:
-        """Returns the user's repository, if the project or the campaign file has a build command."""
+        """Returns the user's repository, if the campaign file or the project has a build command. A plugin may be the project."""
         if self.project:
             return projects.find_repository(self.project)
         if not (self.file and (command := config.read_header(self.file).build)):
-            return None
+            named = [Path(each) for each in plugin_names if self.file and is_project_file(each)]
+            return projects.find_repository(read_project(named[0])) if len(named) == 1 else None
         releases = re.findall(r"(?:^|,)release=([^,]+)", self.own["options"] or "")
         of_worlds = (o for world in WORLDS.values() for o in list_own_options(world).values())
         files = [self.own.get(o.key) for o in of_worlds if o.metavar == "FILE"]
