@@ -1,16 +1,19 @@
-"""Laws for any series of nights, commits, decisions, kills and resumes. Every command and every run is real."""
+"""Laws for any series of nights, commits, decisions, kills, resumes, fresh runners and prunes, also after an upgrade.
+
+Every command and every run is real.
+"""
 
 from __future__ import annotations
 
 import json
 import re
+import shutil
 import signal
 from itertools import combinations, count
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
 
-import msgspec
 import pytest
 from failures import make_failure
 from hypothesis import Phase, settings
@@ -22,16 +25,24 @@ from hypothesis.stateful import (
     rule,
     run_state_machine_as_test,
 )
+from kept_folders import list_dead_links, restore_old_nights
 from tiny_projects import POWER_LOSSES, Project, finish
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.judging.failure import Failure, list_failures
+from sunder.harness.judging.failure import list_failures
+from sunder.harness.reproduce.attempts import decode_attempt
 from sunder.harness.results.run_folder import read_run
 
 NAMES = "stale-cache", "no-sync", "garbles-after-restart"
 DEFECTS = st.sampled_from([{*each} for size in (1, 0, 2) for each in combinations(NAMES, size)])
 KILLS = st.none() | st.integers(1, 8)
 """The run of a command at which it is killed. That may be a job, or an attempt to shrink or repeat one."""
+
+RUNNERS = st.sampled_from([None, "runs", "runs/tiny/log.sqlite"])
+"""What a fresh runner gets of the last one. None stays on the same machine."""
+
+BUILD = """echo "DEFECTS = '$(cat defects)'.split()  # $(pwd)" > built.py"""
+"""Gives other bytes on each runner."""
 
 CAMPAIGN = POWER_LOSSES | {"shrink": "1s", "again": 0}
 
@@ -49,31 +60,62 @@ def list_symptoms(entry: dict[str, Any]) -> set[str]:
 class Nights(RuleBasedStateMachine):
     def __init__(self, folder: Path) -> None:
         super().__init__()
-        self.project = Project(folder, "tiny", "", CAMPAIGN)
+        self.folder, self.project = folder, Project(folder, "tiny", "", CAMPAIGN)
+        self.project.configure(build=BUILD)
+        with (self.project.folder / ".gitignore").open("a") as file:
+            file.write("night.yaml\n")  # its seeds change each night
         self.numbers, self.can_resume = count(1), False
         self.shown = dict[Path, set[str]]()
         """The symptoms of each saved run, without those that the user has closed since."""
         self.red_build: set[str] | None = None
         """The defects with which the last campaign was red, until the user decides something."""
         self.defects = set[str]()
+        self.has_committed = False
+        """Whether the source has changed since the last campaign."""
 
-    @initialize(defects=DEFECTS.filter(bool), shrinks=st.booleans())
-    def begin(self, defects: set[str], *, shrinks: bool) -> None:
+    @initialize(defects=DEFECTS.filter(bool), shrinks=st.booleans(), is_upgraded=st.booleans())
+    def begin(self, defects: set[str], *, shrinks: bool, is_upgraded: bool) -> None:
+        if is_upgraded:
+            restore_old_nights(self.project.folder)
+            self.shown = self.read_runs()
         self.commit(defects)
-        self.night(shrinks=shrinks, kill=None)
+        self.night(shrinks=shrinks, kill=None, runner=None)
 
     @rule(defects=DEFECTS)
     def commit(self, defects: set[str]) -> None:
         self.project.commit(f"Change {next(self.numbers)}", " ".join(sorted(defects)))
         self.defects, self.can_resume = defects, self.can_resume and defects == self.defects
+        self.has_committed = True
 
-    @rule(shrinks=st.booleans(), kill=KILLS)
-    def night(self, *, shrinks: bool, kill: int | None) -> None:
+    @rule(shrinks=st.booleans(), kill=KILLS, runner=RUNNERS)
+    def night(self, *, shrinks: bool, kill: int | None, runner: str | None) -> None:
         first = 10 * next(self.numbers)
+        if runner:
+            self.move(runner)
+            if kill and self.has_committed:  # this is another build, and its run may not be repeated in time
+                self.red_build = None
         (self.project.folder / "night.yaml").write_text(
             json.dumps(CAMPAIGN | {"name": "tiny", "systems": "tiny", "seeds": f"{first}..{first + 1}"})
         )
         self.run_campaign(*(() if shrinks else ("--no-shrink",)), kill=kill)
+
+    def move(self, kept: str) -> None:
+        project, old = self.project, self.project.folder
+        project.git("add", "--all")
+        project.git("commit", "--quiet", "--allow-empty", "--message", "Keep the decisions")
+        project.sunder("prune", "--yes", code=0)
+        project.move_to_runner(self.folder / f"runner-{next(self.numbers)}")
+        (project.folder / kept).parent.mkdir(parents=True, exist_ok=True)
+        shutil.move(old / kept, project.folder / kept)
+
+    @rule(disk=st.sampled_from(["1KB", "600KB", "1GB"]))
+    def prune(self, disk: str) -> None:
+        before = self.project.sunder("bugs", "runs/tiny", code=0).said
+        self.project.sunder("prune", "--keep", "0", "--disk", disk, "--yes", code=0)
+        assert self.project.sunder("bugs", "runs/tiny", code=0).said == before
+        for run in re.findall(r"sunder replay (\S+)", before):
+            assert read_run(self.project.folder / run).result
+        assert list_dead_links(self.project.results) == []
 
     @precondition(lambda self: self.can_resume)
     @rule(kill=KILLS)
@@ -96,7 +138,7 @@ class Nights(RuleBasedStateMachine):
         running = project.start("campaign", "night.yaml", "--plugin", "sunder.yaml", "--workers", "1", *words)
         with project.killing(running, kill):
             code = finish(running).code
-        self.can_resume = True
+        self.can_resume, self.has_committed = True, False
         if is_killed := code == -signal.SIGKILL:
             code = project.summary["exit_code"]
             assert (project.summary["state"], code != 0) == ("running", True)
@@ -113,17 +155,22 @@ class Nights(RuleBasedStateMachine):
         found = dict[Path, set[str]]()
         for file in self.project.results.rglob("results.json"):
             if (result := read_run(file).result) and result.verdict is Valid.INVALID:
-                found[file] = {each.symptom for each in list_failures("tiny", result.checks)}
+                found[file.relative_to(self.project.folder)] = {
+                    each.symptom for each in list_failures("tiny", result.checks)
+                }
         for file in self.project.results.rglob("attempts.jsonl"):
             for number, line in enumerate(map(json.loads, file.read_text().splitlines())):
-                failures = msgspec.convert(line["attempt"]["failures"], list[Failure])
-                found[file / str(number)] = {each.symptom for each in failures}
+                failures = decode_attempt(line["attempt"]).failures
+                found[file.relative_to(self.project.folder) / str(number)] = {
+                    each.symptom for each in failures
+                }
         return found
 
     def check_outputs(self, code: int, *, is_killed: bool) -> None:
         results, summary = self.project.results, self.project.summary
         assert (summary["exit_code"], summary["verdict"]) == (code, ["valid", "invalid", "unknown"][code])
         assert (results / "index.html").read_text().count(f"tone-{summary['verdict']}")
+        assert list_dead_links(results) == []
         suite = ElementTree.parse(results / "junit.xml").getroot()[0].attrib
         assert (suite["failures"] != "0", suite["failures"] == suite["errors"] == "0") == (
             code == 1,
