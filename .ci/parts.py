@@ -195,6 +195,8 @@ MEASURE = (
         commands=(
             "python tests/support/scores.py",
             *benchmarks(
+                'bench_entries.py "$CI_FOLDER/entries"',
+                'bench_entries.py "$CI_FOLDER/entries" --commits',
                 "bench_from_outside.py",
                 *(
                     f"bench_yield.py {YIELD} {each}"

@@ -55,7 +55,7 @@ class Runner:
         self.git("clone", "--quiet", "--shared", str(origin), ".")
 
     def git(self, *words: str) -> str:
-        command = ["git", "-c", "user.name=Bea", "-c", "user.email=bea@example.org", *words]
+        command = ["git", "-c", "user.name=sunder", "-c", "user.email=sunder@localhost", *words]
         return subprocess.check_output(command, cwd=self.code, text=True).strip()
 
     def copy(self, folder: Path) -> "Runner":

@@ -164,7 +164,7 @@ class StuckApi:
     def volumes(self, **_: object) -> dict[str, Any]:
         return {"Volumes": None}
 
-    def images(self, **_: object) -> list[Any]:
+    def images(self, *_: object, **__: object) -> list[Any]:
         return []
 
     def inspect_container(self, _: str) -> dict[str, Any]:
