@@ -1,16 +1,19 @@
 """Decides which small runs show the same bug, by the faults and settings that they need. All of this is pure."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from sunder.harness.campaign.records import SmallRun
 from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.conditions import OUTAGE, Conditions
 
 
-def identify_bugs(small_runs: Iterable[SmallRun]) -> tuple[dict[str, SmallRun], dict[str, str]]:
+def identify_bugs(
+    small_runs: Iterable[SmallRun], splits: Mapping[str, SmallRun]
+) -> tuple[dict[str, SmallRun], dict[str, str]]:
     """Returns the first small run of each bug by the bug's id, and the id for each small run that shows one of them.
 
-    Within a campaign, the small run with the simplest needs comes first, and so gives the bug its id.
+    Within a campaign, the small run with the simplest needs comes first, and so gives the bug its id. `splits` are the
+    bugs that commits have told apart. One of these takes a later small run that would otherwise be a new bug.
     """
 
     def rank(run: SmallRun) -> tuple[object, ...]:
@@ -21,10 +24,14 @@ def identify_bugs(small_runs: Iterable[SmallRun]) -> tuple[dict[str, SmallRun], 
     bugs, names = dict[str, SmallRun](), dict[str, str]()
     for run in sorted((each for each in small_runs if each.needs is not None), key=rank):
         alike = [name for name, bug in bugs.items() if not _is_told_apart(run, bug)]
+        earlier = {name: bug for name, bug in splits.items() if bug.campaign < run.campaign}
+        alike = alike or [name for name, bug in earlier.items() if not _is_told_apart(run, bug)]
         if not alike:
             alike = [_name_bug(run)]
             bugs.setdefault(alike[0], run)
-        if same := [name for name in alike if bugs[name].failure.matches(run.failure, Same.SYMPTOM)]:
+        if same := [
+            name for name in alike if (earlier | bugs)[name].failure.matches(run.failure, Same.SYMPTOM)
+        ]:
             names[run.run] = same[0]
     return bugs, names
 

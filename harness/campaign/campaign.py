@@ -41,6 +41,7 @@ from sunder.harness.campaign.records import (
     Recheck,
     Regression,
     Reported,
+    Reverted,
     SmallRun,
     Started,
     State,
@@ -416,8 +417,8 @@ class Campaign:
     def _list_unreverted(self) -> list[tuple[Entry, Run]]:
         """Returns the runs to repeat without the commit that has caused their entry, also if that is muted."""
         entries = self.summary.unmerged if self.plan.traces and not self.plan.base else ()
-        seconds = self.budget.end.seconds_left
-        runs = ((each, commits.choose_run_to_revert(each, seconds)) for each in entries)
+        tried, seconds = self.log.select(Reverted), self.budget.end.seconds_left
+        runs = ((each, commits.choose_run_to_revert(each, tried, seconds)) for each in entries)
         return [(entry, run) for entry, run in runs if run]
 
     def _list_untraced(self) -> list[Entry]:

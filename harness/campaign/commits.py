@@ -53,14 +53,17 @@ REVERTS_MAX = 5
 """A campaign repeats at most this many runs of an entry without the commit that has caused it."""
 
 
-def choose_run_to_revert(entry: Entry, seconds_left: float) -> Run | None:
+def choose_run_to_revert(entry: Entry, tried: Iterable[Reverted], seconds_left: float) -> Run | None:
     """Returns the next run of this campaign to repeat without the guilty commit of its entry.
 
     A run that still fails shows another bug. So this takes the run that is least like those that the commit explains.
+    `tried` has the results of this campaign so far, also those of the runs that have left the entry.
     """
     if (commit := entry.commit) is None:
         return None
-    results = [each for run in entry.runs for each in run.reverts if commit.id in each.commits]
+    results = [
+        e for e in tried if e.commits[-1] == commit.id and e.failure.matches(entry.failure, Same.SYMPTOM)
+    ]
     if len(results) >= REVERTS_MAX or any(each.still_fails is None for each in results):
         return None
 
@@ -183,15 +186,19 @@ class Tracer:
 
     def revert(self, run: Run, *guilty: str) -> Reverted | None:
         """Repeats a run with its own seed, without the innocent commits and these. Returns None if the time was too short."""
+        commits = *self.innocent, *guilty
+        found = Reverted(
+            job=run.job.run, failure=run.failure, run=run.folder, commits=commits, still_fails=None
+        )
+        if self.checkout.git("rev-list", "-1", *guilty, "--not", self.latest, check=False):
+            return found  # after a rebase or a squash, another commit may have the guilty change
         (series := self._open(self.latest, *guilty)).extend([ORIGINAL])
         if (attempt := series.attempts.get(ORIGINAL)) is None:
             return None
-        return Reverted(
-            job=run.job.run,
-            failure=run.failure,
-            run=run.folder,
-            commits=(*self.innocent, *guilty),
-            still_fails=None if attempt.outcome == "error" else run.failure.is_among(attempt.failures),
+        return (
+            found
+            if attempt.outcome == "error"
+            else replace(found, still_fails=run.failure.is_among(attempt.failures))
         )
 
     def trace(self, job: str, suspects: Iterable[Commit]) -> Trace:

@@ -96,4 +96,6 @@ def _add(host: Entry, part: Part) -> Entry:
         return [*ours, *(run for run in theirs if run.job.key not in jobs)]
 
     runs, all_runs = unite(host.runs, part.entry.runs), unite(host.all_runs, part.entry.all_runs)
-    return replace(host, runs=runs, all_runs=all_runs, parts=(*host.parts, part))
+    seen = max(host, part.entry, key=lambda each: (each.is_seen, each.last_seen.campaign))
+    merged = replace(host, runs=runs, all_runs=all_runs, parts=(*host.parts, part))
+    return replace(merged, is_seen=seen.is_seen, last_seen=seen.last_seen)

@@ -185,7 +185,9 @@ def _list_candidates(entry: Entry) -> Sequence[Run]:
     also offers only its example, if that is not shrunk yet.
     """
     if entry.last_seen.base or not entry.runs:
-        return [entry.example] if entry.is_present and not entry.example.small else []
+        run = entry.example  # it has lost its small run if that showed only another commit's bug
+        is_shrunk = run.small or any(each.run != run.job.run for each in run.reverts)
+        return [run] if entry.is_present and not is_shrunk else []
     return entry.runs
 
 

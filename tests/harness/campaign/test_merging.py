@@ -2,7 +2,7 @@
 
 from itertools import combinations_with_replacement
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from campaign_scenes import DIVERGED, LOST, PANIC, STALE, day, green, having, red, small, summarize
@@ -13,12 +13,14 @@ from tiny_projects import CALM, Project
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import notes as notes_file
-from sunder.harness.campaign.commits import REVERTS_MAX, choose_run_to_revert
+from sunder.harness.campaign.commits import REVERTS_MAX, Tracer, choose_run_to_revert
+from sunder.harness.campaign.entries import select
 from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import (
     AnyRecord,
     Commit,
+    Hashes,
     Outcome,
     Recheck,
     Reverted,
@@ -27,6 +29,8 @@ from sunder.harness.campaign.records import (
     Trace,
 )
 from sunder.harness.campaign.render import text
+from sunder.harness.campaign.repository import Repository, copy_repository, git
+from sunder.harness.campaign.small_runs import list_backlog
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.cli.commands.bugs import bugs
 from sunder.harness.config.settings import Settings
@@ -192,7 +196,7 @@ def test_a_small_run_that_has_kept_only_the_known_bug_does_not_stand_for_the_oth
 
 def test_a_campaign_reverts_the_commit_for_a_few_runs_and_the_most_unusual_first() -> None:
     def choose(*log: AnyRecord) -> str | None:
-        run = choose_run_to_revert(summarize([*log]).entries[0], 60)
+        run = choose_run_to_revert(summarize([*log]).entries[0], select(log, Reverted), 60)
         return run and run.job.run
 
     assert choose(*TRACED, red("d", conditions=having("clock"))) == "d"
@@ -200,15 +204,110 @@ def test_a_campaign_reverts_the_commit_for_a_few_runs_and_the_most_unusual_first
     assert choose(*TRACED, revert("b", FIRST, still_fails=None)) is None
     assert choose(*TRACED[:-1]) is None
     assert choose(TRACED[0], TRACED[-1], red("d", seconds=61)) is None
-    tried = [
-        each for n in range(REVERTS_MAX) for each in (red(f"{n}"), revert(f"{n}", FIRST, still_fails=False))
-    ]
-    assert (choose(*TRACED, *tried[2:]), choose(*TRACED, *tried)) == ("b", None)
+    for fails in (False, True):  # a run that still fails leaves the entry, but counts too
+        tried = [
+            e for n in range(REVERTS_MAX) for e in (red(f"{n}"), revert(f"{n}", FIRST, still_fails=fails))
+        ]
+        assert (choose(*TRACED, *tried[2:]), choose(*TRACED, *tried)) == ("b", None)
 
 
 def test_the_next_campaign_still_lists_the_other_bug() -> None:
     [_, other] = summarize([*TRACED, revert("b", FIRST)], [red("d"), Recheck(run="b", passes=False)]).entries
     assert (other.id, other.status, other.since.at) == ("lost+not-1a2b", "still open", day(1))
+
+
+KILL, CLOCK, WIPE = having("kill"), having("clock"), having("wipe")
+EITHER = having("clock", "wipe")
+WIPED = [red("a", conditions=WIPE), small("a", WIPE), blame("a", LOST, FIRST)]
+SPLIT = [*WIPED, red("b", conditions=EITHER), revert("b", FIRST), blame("b", LOST, SECOND)]
+
+
+def mute_all(*campaigns: list[AnyRecord]) -> dict[str, Note]:
+    summary = summarize(*campaigns)
+    return mute(summary, *(each.id for each in summary.unmerged))
+
+
+def test_a_run_that_one_muted_bug_does_not_explain_joins_another_that_may() -> None:
+    first = [*WIPED, red("b", conditions=CLOCK), small("b", CLOCK), blame("b", LOST, SECOND)]
+    second = [green(), red("c", conditions=EITHER), revert("c", FIRST)]
+    assert summarize(first, second, notes=mute_all(first)).verdict == "valid"
+    [third] = summarize(first, [*second, revert("c", FIRST, SECOND)], notes=mute_all(first)).red
+    assert third.id == "lost+not-1a2b+not-3c4d"
+
+
+@pytest.mark.parametrize("shrunk", [[], [small("b", CLOCK)]])
+def test_later_runs_of_a_muted_split_bug_join_it(shrunk: list[AnyRecord]) -> None:
+    notes, later = mute_all(first := [*SPLIT, *shrunk]), [green(), red("c", conditions=CLOCK)]
+    assert summarize(first, later, notes=notes).verdict == "valid"
+    if shrunk:  # a muted symptom is never shrunk
+        assert summarize(first, [*later, small("c", CLOCK)], notes=notes).verdict == "valid"
+        assert summarize(first, [green(), red("c", conditions=KILL)], notes=notes).verdict == "invalid"
+
+
+def test_a_muted_split_bug_stays_muted_when_the_bug_that_hid_it_is_closed() -> None:
+    greens, reds = [green()] * 50, [red(f"{n}", conditions=EITHER) for n in range(50)]
+    first, second = [*SPLIT, *reds, *greens], [*reds, *greens]
+    notes = mute_all(first) | {"lost+wipe": Note(closed=day(1))}
+    summary = summarize(first, second, notes=notes, reports=True)
+    assert (summary.verdict, [each.id for each in summary.entries]) == ("valid", ["lost+not-1a2b"])
+    [back] = summarize(first, [*second, revert("0", SECOND)], notes=notes).red
+    assert back.id == "lost+wipe"
+
+
+def test_a_muted_split_bug_does_not_hide_that_another_closed_bug_is_back() -> None:
+    first = [
+        *WIPED,
+        red("b", conditions=WIPE),
+        revert("b", FIRST),
+        red("z", conditions=CLOCK),
+        small("z", CLOCK),
+    ]
+    notes = mute_all(first) | {"lost+clock": Note(closed=day(1))}
+    assert [e.id for e in summarize(first, [red("c", conditions=CLOCK)], notes=notes).red] == ["lost+clock"]
+
+
+def test_a_muted_variant_does_not_cover_a_run_that_fails_without_its_commit() -> None:
+    notes = mute_all(first := [red("z")])
+    second = [red(each, log=["ERROR full"]) for each in "ab"] + [blame("a", LOST, FIRST)]
+    [variant] = (summary := summarize(first, second, notes=notes)).red
+    notes |= mute(summary, variant.id)
+    assert not summarize(first, second, notes=notes).red
+    assert [e.id for e in summarize(first, [*second, revert("b", FIRST)], notes=notes).red] == [
+        "lost+not-1a2b"
+    ]
+
+
+def test_a_commit_that_the_code_does_not_contain_is_not_proved_innocent(tmp_path: Path) -> None:
+    def commit(*flags: str) -> str:
+        git(tmp_path, "-c", "user.name=a", "-c", "user.email=a@b", "commit", "--allow-empty", *flags)
+        return git(tmp_path, "rev-parse", "HEAD")
+
+    git(tmp_path, "init")
+    commit("-m", "first")
+    guilty, latest = commit("-m", "second"), commit("--amend", "-m", "reworded")
+    run, unused = summarize(TRACED).entries[0].runs[1], cast("Any", None)
+    with copy_repository(Repository(root=tmp_path)) as checkout:
+        found = Tracer(unused, {}, checkout, latest).revert(run, guilty)
+    assert found and found.still_fails is None
+
+
+def test_a_split_run_whose_small_run_was_dropped_is_not_shrunk_every_night() -> None:
+    first = [*TRACED, revert("b", FIRST), small("b", KILL), revert("small-b", FIRST, still_fails=False)]
+    assert not list_backlog(summarize(first, [Recheck(run="b", passes=False)]), [])
+
+
+def test_an_entry_is_seen_if_one_of_its_parts_is() -> None:
+    build = Hashes(hashes={"server": "1"}, options=("",))
+    [entry] = (summary := summarize([build, BOTH, ALONE], [build, ALONE])).entries
+    assert entry.is_seen and text.describe(entry, summary) == "In 1 run, since 2027-01-01."
+
+
+def test_a_compacted_job_counts_for_all_its_jobs_when_a_clue_is_weighed() -> None:
+    notes = mute_all(first := [*[green()] * 6, red("a")])
+    for jobs in ([red("")] * 9, [red("", times=9)]):
+        rare = [red(each, log=["repairing"]) for each in "bcd"]
+        listed = summarize(first, [*jobs, *rare], [green()], notes=notes).unproved
+        assert [each.clue for each in listed] == ["repairing"]
 
 
 @pytest.mark.nightly
