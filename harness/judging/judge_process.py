@@ -10,6 +10,7 @@ import os
 import signal
 import threading
 import traceback
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from multiprocessing.connection import Connection, Pipe
@@ -57,7 +58,9 @@ class JudgeProcess:
     def start(self) -> None:
         self._shared = mmap.mmap(-1, 8)
         self._pipe, theirs = Pipe()
-        self._pid = os.fork()
+        # The caller may have threads, as a worker of pytest-xdist has. The copy uses none of their locks or files.
+        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+            self._pid = os.fork()
         if not self._pid:
             try:
                 _leave_run(theirs)

@@ -388,7 +388,9 @@ def _hash_programs(program: Program) -> Iterator[tuple[str, str]]:
     """Yields the user's files that a node's command finds in PATH, or by an absolute path."""
     command = program.command if isinstance(program.command, str) else " ".join(program.command)
     words: list[str] = re.findall(r"[\w./+-]+", command)
-    for word in {*words[:1], *filter(os.path.isabs, words)} - OF_SUNDER - {*program.files}:
+    for word in {*words[:1], *filter(os.path.isabs, words)} - {*program.files}:
+        if OF_SUNDER.fullmatch(word):
+            continue
         file = Path(word if "/" in word else shutil.which(word) or word)
         if (
             file.is_absolute()

@@ -6,8 +6,8 @@ The method is that of Line-Up (Burckhardt et al., PLDI 2010). The history has th
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from itertools import combinations, combinations_with_replacement
-from os.path import commonprefix
+from itertools import combinations, combinations_with_replacement, takewhile
+from operator import eq
 from typing import Any, NamedTuple
 
 import msgspec
@@ -391,7 +391,7 @@ def _contrast(leaf: Leaf) -> list[str]:
     """Returns both values as text. Long ones are cut around their first difference, but errors stay whole."""
     values = leaf.first, leaf.second
     texts = [_show(each, sys.maxsize) for each in values]
-    same = len(commonprefix(texts))  # noqa: RUF071  these are no paths
+    same = sum(takewhile(bool, map(eq, *texts)))
     start = same - EXCERPT_MAX // 3 if same > EXCERPT_MAX // 2 and max(map(len, texts)) > EXCERPT_MAX else 0
     end = start + EXCERPT_MAX
     return [

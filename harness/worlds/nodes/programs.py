@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
+from itertools import filterfalse
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, TypeVar
 
@@ -39,7 +41,7 @@ _Answer = TypeVar("_Answer")
 RELEASES = f"{HOME}/releases"
 """The folder on every node that contains copies of the user's unpacked releases. Each copy has a number as its name."""
 
-OF_SUNDER = frozenset(("bash", "sh", "sleep", "python3", "python3.11"))
+OF_SUNDER = re.compile(r"bash|sh|sleep|python3(\.\d+)?")
 """The programs that sunder itself runs on every node."""
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -223,7 +225,7 @@ class Programs:
         name, release = self.database.name, Releases.of(self.database).release
         printed = (await node.remote.run("readlink /proc/[0-9]*/exe")).output.split()
         places = tuple(f"{tree}/" for tree in self._release_trees())
-        programs = {PurePosixPath(path).name for path in printed} - OF_SUNDER
+        programs = {*filterfalse(OF_SUNDER.fullmatch, (PurePosixPath(path).name for path in printed))}
         of_jars = [each for each in self._releases if "java" in programs and _find_jars(Path(each))]
         if release in of_jars:  # a command with its own class path would run the installed jars
             # Only jars are printed, because the names of sockets and pipes differ between runs with one seed.

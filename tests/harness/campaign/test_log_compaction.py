@@ -125,6 +125,7 @@ def test_the_next_night_does_not_read_the_valid_jobs_of_a_compacted_one(tmp_path
         assert not any(isinstance(each, Outcome) for each in opened.records)
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 @pytest.mark.parametrize("step", ["DELETE FROM copy", "INSERT INTO record", "VACUUM"])
 def test_a_kill_during_a_compaction_changes_no_result(tmp_path: Path, step: str) -> None:
     with log.open_log(tmp_path) as opened:

@@ -20,9 +20,9 @@ MERGES = "\n".join(
     ["a0: &a0 {x: 1}", *(f"a{i}: &a{i} {{<<: [{', '.join([f'*a{i - 1}'] * 9)}]}}" for i in range(1, 12))]
 )
 FILES = {
-    "an impossible date": ("until: 2026-02-30", "day is out of range"),
+    "an impossible date": ("until: 2026-02-30", "day 30 must be in range"),
     "an impossible time": ("until: 2026-02-01 25:61:00", "hour must be in"),
-    "a date before all dates": ("seed: 0000-01-01", "year 0 is out of range"),
+    "a date before all dates": ("seed: 0000-01-01", "year must be in"),
     "an impossible date deep inside": ("defaults: {faults: [{at: 2026-13-01}]}", "month must be in"),
     "too many digits": (f"seeds: {'9' * 5000}", "more than 400 digits"),
     "too many digits in base 16": (f"seeds: 0x{'f' * 5000}", "more than 400 digits"),

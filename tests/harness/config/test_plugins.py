@@ -131,8 +131,8 @@ def test_a_smoke_test_names_the_workloads_and_the_next_command(workdir: Path) ->
 
 
 def test_a_system_does_not_hide_the_driver_of_the_same_name(tmp_path: Path) -> None:
-    file = written("system", tmp_path).rename(tmp_path / "telnetlib.py")
-    assert "telnetlib.py has the same name as the module telnetlib" in refused(["try", str(file)])
+    file = written("system", tmp_path).rename(tmp_path / "poplib.py")
+    assert "poplib.py has the same name as the module poplib" in refused(["try", str(file)])
 
 
 def test_existing_files_are_not_overwritten(tmp_path: Path) -> None:
