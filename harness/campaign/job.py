@@ -198,7 +198,7 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
     """
     try:
         source = inputs.read(attempt)
-    except (UsageError, Malformed):
+    except UsageError, Malformed:
         return None
     saved, result = source.settings, source.result
     if result is None or all(each.symptom in known for each in source.list_failures()):
@@ -296,7 +296,7 @@ def _complete(folder: Path) -> Result | None:
 def _find_conditions(settings: Settings, result: Result) -> Conditions:
     try:
         return find_conditions(settings, result.schedule)
-    except (UsageError, Malformed):  # a long run has no schedule in memory
+    except UsageError, Malformed:  # a long run has no schedule in memory
         return find_conditions(settings, Schedule())
 
 

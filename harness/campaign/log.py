@@ -14,7 +14,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Se
 from contextlib import ExitStack, closing, contextmanager, suppress
 from itertools import groupby
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
@@ -58,7 +58,6 @@ SELECT is_routine, content FROM record WHERE rowid IN (
 _RECORD, _JOB = msgspec.msgpack.Decoder(AnyRecord), msgspec.msgpack.Decoder(Job)
 _FILES = msgspec.msgpack.Decoder(dict[str, bytes])
 
-R = TypeVar("R", bound=Record)
 
 _Row = tuple[bool, bytes]
 """Whether a record is routine, and its content."""
@@ -119,7 +118,7 @@ class Log:
         is_copied = not any(file.parent.glob(beside)) and any(Path().glob(beside))
         return Path(file.name) if is_copied else file
 
-    def select(self, kind: type[R]) -> list[R]:
+    def select[R: Record](self, kind: type[R]) -> list[R]:
         """Returns the records of one kind from the last campaign."""
         return [each for each in self.records if type(each) is kind and each.campaign == self.campaign]
 

@@ -225,7 +225,7 @@ def _read_effect(folder: Path) -> tuple[Effect, set[str]]:
     """Returns what the power losses of a run have done, and the symptoms that were proved before one undid a sync."""
     try:
         saved, history = run_folder.read_run(folder), read_journal(folder / run_files.HISTORY)
-    except (UsageError, OSError, Malformed):  # the job has not begun, or has ended in an error
+    except UsageError, OSError, Malformed:  # the job has not begun, or has ended in an error
         return Effect(), set()
     disks = {op.index: [*map(as_mapping, seen_after(op).values())] for op in timeline_of(history).causes}
     losses = {index: own for index, own in disks.items() if any(EARLY_SYNCS in each for each in own)}
@@ -265,7 +265,7 @@ def _can_plant(bug: str) -> bool:
     """
     try:
         apply.patch_sources(PLANTED_BUGS[bug], TOP)
-    except (apply.DoesNotApply, OSError):
+    except apply.DoesNotApply, OSError:
         return False
     return True
 

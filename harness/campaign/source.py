@@ -112,7 +112,7 @@ def read_source(folder: Path, runs: Path) -> Source | None:
     try:
         root = Path(git(folder, "rev-parse", "--show-toplevel")).resolve()
         files = _read_files(root, runs.resolve())
-    except (OSError, CalledProcessError):
+    except OSError, CalledProcessError:
         return None
     return Source(root=root, runs=runs.resolve(), before=files, after=files)
 

@@ -142,7 +142,7 @@ def call(arguments: Sequence[str]) -> int:
         return _complain(f"{message[:1].lower()}{message[1:]}: see `{where} --help`", exits.USAGE)
     except MachineProblem as problem:
         return _complain(str(problem), exits.HARNESS_ERROR)
-    except (KeyboardInterrupt, click.Abort):
+    except KeyboardInterrupt, click.Abort:
         return _complain("interrupted", exits.INTERRUPTED)
     except RecursionError:
         return _complain("the input is nested too deeply to be read", exits.USAGE)

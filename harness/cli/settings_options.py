@@ -81,7 +81,7 @@ class WithSettings(click.Command):
         args = ["--help" if each == HELP_ALL else each for each in args]
         try:
             return self._parse_settings(ctx, [*args])
-        except (click.NoSuchOption, _UnknownSetting):
+        except click.NoSuchOption, _UnknownSetting:
             load_named_plugins(args)
             return self._parse_settings(ctx, args)
 

@@ -196,7 +196,7 @@ def _find_diagnostics(system: str) -> Diagnostics:
     """Returns the `Diagnostics` of a database, or the defaults if its file or driver is missing on this machine."""
     try:
         return Diagnostics.of(DATABASES[system])
-    except (KeyError, UsageError):
+    except KeyError, UsageError:
         return Diagnostics()
 
 

@@ -23,7 +23,7 @@ from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import ExitStack, suppress
 from enum import Enum, auto
 from threading import Event
-from typing import Any, ClassVar, Literal, Protocol, TypeVar
+from typing import Any, ClassVar, Literal, Protocol
 
 import msgspec
 
@@ -201,9 +201,6 @@ def _explain_exit(child: Child) -> NoAnswer:
     return NoAnswer("crashed", said or f"the worker crashed (exit code {code})", error)
 
 
-T = TypeVar("T", bound=Task)
-
-
 class Executor:
     """Runs tasks on several workers at once. Close it to end their processes."""
 
@@ -239,7 +236,7 @@ class Executor:
             rows.append(Row(f"{task}, {step}", detail) if step else Row(str(task), detail or "starting"))
         return rows
 
-    def run(
+    def run[T: Task](
         self, choose: Callable[[Collection[str]], T | None], build: Build, is_late: Callable[[], bool]
     ) -> Generator[tuple[T, Any]]:
         """Yields each task with its answer, or with NoAnswer. Ends when no task runs, and `choose` has none.
@@ -291,7 +288,7 @@ class Executor:
             self._running.clear()
             self._waiting.clear()
 
-    def run_all(
+    def run_all[T: Task](
         self, tasks: Iterable[T], build: Build, is_late: Callable[[], bool] = lambda: False
     ) -> Generator[tuple[T, Any]]:
         """Like `run`, for tasks that begin in this order."""

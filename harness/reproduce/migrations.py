@@ -19,7 +19,7 @@ def migrate_attempt(attempt: dict[str, Any]) -> dict[str, Any]:
     if all("category" in each for each in failures):
         return attempt
     messages = attempt.get("messages") or [attempt.get("message", "")] * len(failures)
-    failures = [*map(migrate_failure, failures, msgspec.convert(messages, list[str]))]
+    failures = [*map(migrate_failure, failures, msgspec.convert(messages, list[str]), strict=False)]
     return attempt | {"failures": failures, "messages": messages}
 
 

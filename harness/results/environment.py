@@ -165,7 +165,7 @@ def find_revision(folder: Path) -> str | None:
     try:
         commit = git(folder, "rev-parse", "--short=12", "HEAD")
         changes = git(folder, "diff-index", "-p", "--full-index", "--submodule=diff", "HEAD", "--", *code)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     digest = hashlib.sha256(f"{changes}\n".encode(errors="surrogateescape")).hexdigest()
     return f"{commit}{DIRTY}-{digest[:6]}" if changes else commit

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -26,9 +26,6 @@ from sunder.harness.judging.result import Result
 from sunder.harness.results import output
 from sunder.history import capture, limits, versions
 from sunder.history.blocks import GZIP
-
-T = TypeVar("T")
-
 
 FAILURE = "failure"
 """The key in a run's environment for the failure that the run stands for. Campaigns and shrinking write it."""
@@ -176,7 +173,7 @@ def _read_result(path: Path) -> Result:
     )
 
 
-def _content(path: Path, kind: type[T]) -> T:
+def _content[T](path: Path, kind: type[T]) -> T:
     """Reads a JSON file. Raises UsageError if it does not contain a value of this type."""
     try:
         return msgspec.json.decode(limits.read_stored_file(path), type=kind)
@@ -184,11 +181,11 @@ def _content(path: Path, kind: type[T]) -> T:
         raise UsageError(f"{path} cannot be read: {problem}") from None
 
 
-def read_optional(path: Path, kind: type[T]) -> T | None:
+def read_optional[T](path: Path, kind: type[T]) -> T | None:
     """Reads a small JSON file that only adds to an explanation. Returns None if it is missing or damaged."""
     try:
         return msgspec.json.decode(limits.read_stored_file(path, 1 << 20), type=kind)
-    except (OSError, ValueError, msgspec.MsgspecError, RecursionError):
+    except OSError, ValueError, msgspec.MsgspecError, RecursionError:
         return None
 
 
@@ -207,7 +204,7 @@ def read_needs(folder: Path, system: str, anomalies: Sequence[Anomaly]) -> list[
     return _read_items(folder / run_files.NEEDS, versions.NEEDS, Needs, migrate)
 
 
-def _read_items(
+def _read_items[T](
     path: Path,
     format: versions.Format,
     kind: type[T],

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from ipaddress import IPv4Address
 from itertools import chain
 from socket import SOL_SOCKET
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sunder.lockstep.supervisor.descriptors import Descriptor, OpenFile
 from sunder.lockstep.supervisor.gaps import IPV6, Missing
@@ -121,10 +121,7 @@ class InternetSocket(OpenFile):
         return error
 
 
-S = TypeVar("S", bound=InternetSocket)
-
-
-class Ports(Generic[S]):
+class Ports[S: InternetSocket]:
     """The bound sockets of one protocol."""
 
     def __init__(self, scheduler: Scheduler, holders: Collection[S] = ()) -> None:

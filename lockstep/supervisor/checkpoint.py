@@ -99,7 +99,7 @@ class Checkpoints:
                 content = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
             saved = msgspec.msgpack.decode(content, type=Checkpoint)
             os.utime(self._file)
-        except (OSError, ValueError, msgspec.DecodeError):
+        except OSError, ValueError, msgspec.DecodeError:
             return
         if any(saved.stamps[path] != stamp for path, stamp in self._stamp(thread, saved.stamps)):
             return

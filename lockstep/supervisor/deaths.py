@@ -108,7 +108,7 @@ class Deaths:
             and all(each is thread or _waits_for_own_node(each) for each in node.threads.values())
         )
 
-    def doze(self, thread: Thread) -> Generator[Wait, None, None]:
+    def doze(self, thread: Thread) -> Generator[Wait]:
         """Lets a cycling thread give way. Each of its turns costs a tick of real time, so it skips those that change nothing."""
         scheduler, cycle, turn_ns = self._scheduler, self._cycles[thread], self._scheduler.now_ns
         yield from scheduler.give_way(thread)

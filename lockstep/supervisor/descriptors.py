@@ -19,7 +19,6 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from itertools import count
-from typing import TypeVar
 
 from msgspec import Struct
 
@@ -44,8 +43,6 @@ from sunder.lockstep.supervisor.tracee import (
     Long,
 )
 from sunder.machine.syscalls import Call
-
-T = TypeVar("T", bound="OpenFile")
 
 DONT_WAIT, WAIT_ALL, PEEK = map(int, (socket.MSG_DONTWAIT, socket.MSG_WAITALL, socket.MSG_PEEK))
 """Plain numbers, because `&` is slow with an enum."""
@@ -164,7 +161,7 @@ class Descriptor(Watched):
 
     def await_events(
         self, events: int, timeout_error: int = errno.EAGAIN, *, bytes_min: int = 0
-    ) -> Generator[Wait, None, None]:
+    ) -> Generator[Wait]:
         """Waits for POLLIN or POLLOUT. Raises OSError after the socket's time limit for this direction."""
         if self._is_ready(events, bytes_min):
             return
@@ -248,7 +245,7 @@ class OpenFile:
                 if not (part := os.read(descriptor.fd, transfer.size - len(content))):
                     break
                 content += part
-        except (Interrupted, OSError):
+        except Interrupted, OSError:
             if not content:
                 raise
         return transfer.scatter(thread, content) if content else self.read_now(thread, descriptor, transfer)
@@ -317,7 +314,7 @@ class Descriptors:
                 descriptor.file = self._regular
         return descriptor
 
-    def find_file(self, thread: Thread, number: int, kind: type[T]) -> tuple[Descriptor, T]:
+    def find_file[T: OpenFile](self, thread: Thread, number: int, kind: type[T]) -> tuple[Descriptor, T]:
         """Raises OSError (EINVAL) if the descriptor refers to another kind of file."""
         descriptor = self.find(thread, number)
         if not isinstance(descriptor.file, kind):
@@ -449,7 +446,7 @@ class Descriptors:
                     thread, number, message, flags | DONT_WAIT if done and flags & WAIT_FOR_ONE else flags
                 )
                 size = outcome if outcome is None or isinstance(outcome, int) else (yield from outcome)
-            except (Interrupted, OSError):
+            except Interrupted, OSError:
                 if done:
                     return done
                 raise

@@ -152,7 +152,7 @@ class Disk:
             self._shadows[file] = dict(list_blocks(file.fd))
 
     @contextmanager
-    def changing(self, *inodes: Inode) -> Generator[None, None, None]:
+    def changing(self, *inodes: Inode) -> Generator[None]:
         """Surrounds each use of a journal. First adds what programs have written through mappings since the last one."""
         mapped = [each for each in inodes if isinstance(each, File) and each in self._shadows]
         for file in mapped:
@@ -187,7 +187,7 @@ class Disk:
         with self.changing(*inodes):
             syncs = [self.tree.begin_sync(each, pages, is_data_only=is_data_only) for each in inodes]
         if self._early:
-            syncs = [*map(self._early.wrap, inodes, syncs)]
+            syncs = [*map(self._early.wrap, inodes, syncs, strict=False)]
         faults, late_ns = self.faults, self._scheduler.now_ns + duration_ns + self.faults.slow_ns
         faults.late += bool(faults.slow_ns)
         yield from self._scheduler.stall(duration_ns)

@@ -237,7 +237,7 @@ class Failpoints:
         self._reached, self._reached_ns = failpoint, self._scheduler.now_ns
         return True
 
-    def _hold(self) -> Generator[Wait, None, None]:
+    def _hold(self) -> Generator[Wait]:
         hold = self._begin_hold()
         yield from self._scheduler.stall(self._hold_ns)
         self._end_hold(hold)

@@ -67,7 +67,7 @@ def _replace_generators(process: Process) -> None:
             process.memory.write(address, JUMP + GENERATORS[function.name].to_bytes(8, "little"))
 
 
-def nap(scheduler: Scheduler, thread: Thread, sleep_ns: int) -> Generator[Wait, None, None]:
+def nap(scheduler: Scheduler, thread: Thread, sleep_ns: int) -> Generator[Wait]:
     """Makes a sleep in a lean process longer, if it is the monitor's."""
     process = thread.process
     if process.monitor is None and sleep_ns == FIRST_SLEEP_NS:

@@ -515,13 +515,13 @@ class Scheduler:
 
     # Waits that many calls share
 
-    def stall(self, duration_ns: int) -> Generator[Wait, None, None]:
+    def stall(self, duration_ns: int) -> Generator[Wait]:
         """Waits for this time, whatever signals arrive."""
         until_ns = self.now_ns + duration_ns
         while self.now_ns < until_ns:
             yield Wait(until_ns, interrupted=None)
 
-    def give_way(self, thread: Thread) -> Generator[Wait, None, None]:
+    def give_way(self, thread: Thread) -> Generator[Wait]:
         """Lets others run."""
         thread.polls += 1
         if thread.polls <= FREE_YIELDS:

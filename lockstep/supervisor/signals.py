@@ -240,7 +240,7 @@ def _read_pending(status: linux.Status) -> int:
 def _find_pending(process: Process) -> int:
     try:
         return _read_pending(linux.Status(process.pid))
-    except (FileNotFoundError, ProcessLookupError):  # its status has already arrived
+    except FileNotFoundError, ProcessLookupError:  # its status has already arrived
         return _as_mask(signal.SIGKILL)
 
 

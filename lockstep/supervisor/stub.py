@@ -166,7 +166,7 @@ class Stub:
                 return
             try:
                 self._send(self._answer(packet))
-            except (OSError, OverflowError, ValueError, IndexError):
+            except OSError, OverflowError, ValueError, IndexError:
                 self._send(REFUSED)
             if packet.startswith(("D", "k", "vKill")):  # the run goes on anyway
                 self._leave()

@@ -58,7 +58,7 @@ class Runner:
         command = ["git", "-c", "user.name=sunder", "-c", "user.email=sunder@localhost", *words]
         return subprocess.check_output(command, cwd=self.code, text=True).strip()
 
-    def copy(self, folder: Path) -> "Runner":
+    def copy(self, folder: Path) -> Runner:
         other = Runner(folder, self.code)
         shutil.copytree(self.folder / "runs", folder / "runs", symlinks=True)
         return other

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from itertools import chain, combinations
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -12,11 +12,10 @@ from sunder.history.generator import SECOND
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, READER, Header, Op
 
-T = TypeVar("T")
 Events = list[Op]
 
 
-def subsets(items: Sequence[T]) -> list[list[T]]:
+def subsets[T](items: Sequence[T]) -> list[list[T]]:
     return [[*each] for size in range(len(items) + 1) for each in combinations(items, size)]
 
 

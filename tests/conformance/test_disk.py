@@ -55,7 +55,7 @@ class Writes:
                 reply = await self._c.ask(node, "PUT", f"/kv/b/w{number}?w=3&timeout_ms=1000", b"w" * 100)
                 if reply.status == 204:
                     self.whole.append(f"w{number}")
-            except (Refused, Silence):
+            except Refused, Silence:
                 pass
             await self._c.world.sleep(SECOND // 100)
 

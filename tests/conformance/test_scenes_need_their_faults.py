@@ -97,7 +97,7 @@ def test_a_test_fails_without_its_fault(
     teller.lie()
     try:
         function(play=lambda scene: play(scene, teller, monkeypatch), **chosen)
-    except (Exception, pytest.fail.Exception):
+    except Exception, pytest.fail.Exception:
         passed = False
     else:
         passed = True

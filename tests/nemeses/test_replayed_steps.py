@@ -114,7 +114,9 @@ def test_a_schedule_with_pins_changes_their_attempt_instead_of_its_seed() -> Non
 def test_a_slow_step_delays_the_rest_only_as_far_as_the_options_say(
     faults: tuple[f.Action, ...], options: dict[str, Any], times: list[int]
 ) -> None:
-    schedule = Schedule(faults=tuple(map(TimedFault, (0, 4), faults)), ops=(TimedOp(30, 0, "get"),), end=60)
+    schedule = Schedule(
+        faults=tuple(map(TimedFault, (0, 4), faults, strict=False)), ops=(TimedOp(30, 0, "get"),), end=60
+    )
     assert [each.time for each in play(schedule, **options).events if each.type != "ok"] == times
 
 

@@ -1,4 +1,4 @@
-"""sunder works with the oldest and the newest Python, in the builds of conda-forge, which lack some functions of `os`."""
+"""sunder works with the Python of conda-forge, which lacks some functions of `os`."""
 
 import os
 import subprocess
@@ -13,8 +13,7 @@ RUN = "run --client tiny_store.py --world lockstep --nodes 2 --rate 20 --keys 4 
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("package", ["python=3.11", "python"])
-def test_the_first_commands_work(package: str, tmp_path: Path) -> None:
+def test_the_first_commands_work(tmp_path: Path) -> None:
     prefix = tmp_path / "conda"
     variables = environment(PATH=f"{prefix}/bin:{os.environ['PATH']}", COLUMNS="500")
 
@@ -26,7 +25,7 @@ def test_the_first_commands_work(package: str, tmp_path: Path) -> None:
     def sunder(words: str, code: int = exits.VALID) -> str:
         return call("python", "-m", "sunder", *words.split(), code=code)
 
-    call("micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", package, "pip")
+    call("micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", "python>=3.15", "pip")
     call("python", "-m", "pip", "install", "--no-compile", "-e", ROOT)
     sunder("run --seed 1 --time 8s")
     assert "Lost copy" in sunder("run --plant hint-pop-first --seed 1", exits.INVALID)

@@ -27,7 +27,7 @@ ONE = versions.put(EMPTY, (), 1, 0, b"one")
 def accepts(function: Callable[..., object], *arguments: Any) -> bool:
     try:
         function(*arguments)
-    except (BadContext, BadMessage, BadRecord, BadRequest, ValueError):
+    except BadContext, BadMessage, BadRecord, BadRequest, ValueError:
         return False
     return True
 

@@ -159,7 +159,7 @@ class Run:
                 read = await cluster.ask(node, "GET", f"/kv/b/{key}")
                 context = read.headers.get("x-causal-context", "")
                 await cluster.ask(node, "PUT", f"/kv/b/{key}", b"%d-%d" % (client, turn), context=context)
-            except (Refused, Silence):
+            except Refused, Silence:
                 continue
 
     async def _disrupt(self) -> None:

@@ -6,9 +6,7 @@ Unlike the simulator's loop, it has real sockets. Both ends must be on this loop
 import asyncio
 import selectors
 from collections.abc import Coroutine
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 SPEED = 100
 """Waiting is this much faster than in real time. It is not skipped, because the kernel may still be delivering bytes."""
@@ -39,7 +37,7 @@ class Loop(asyncio.SelectorEventLoop):
         return super().call_soon_threadsafe(*arguments, **options)
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Like `asyncio.run`."""
     loop = Loop()
     with asyncio.Runner(loop_factory=lambda: loop) as runner:

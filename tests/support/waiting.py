@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def wait_for(condition: Callable[[], T], seconds: float = 600.0) -> T:
+def wait_for[T](condition: Callable[[], T], seconds: float = 600.0) -> T:
     """Calls the function until its result is true, and returns this result. Fails after the given time."""
     deadline = time.monotonic() + seconds
     while not (found := condition()):
@@ -19,7 +16,7 @@ def wait_for(condition: Callable[[], T], seconds: float = 600.0) -> T:
     return found
 
 
-async def until(condition: Callable[[], T], seconds: float = 600.0) -> T:
+async def until[T](condition: Callable[[], T], seconds: float = 600.0) -> T:
     """Like `wait_for`, but lets other tasks run."""
     async with asyncio.timeout(seconds):
         while not (found := condition()):

@@ -155,7 +155,7 @@ class Cluster:
             versions: dict[str, object] = (
                 self.client.run(remote.describe_sunder, workers=new, on_error="return") if new else {}
             )
-        except (OSError, CancelledError):
+        except OSError, CancelledError:
             self.machines = {}
             raise MachineProblem(
                 f"the Dask scheduler {self.address} does not answer: restart it and its workers"
@@ -180,7 +180,7 @@ class Cluster:
         time.sleep(LOSS_SECONDS)
         try:
             return machine.address not in self.client.nthreads()
-        except (OSError, CancelledError):  # `list_workers` reports it
+        except OSError, CancelledError:  # `list_workers` reports it
             return True
 
     def refuse(self, machine: Machine, why: str) -> None:

@@ -44,7 +44,7 @@ def xml(s: Summary) -> str:
     red = {each.id for each in s.red}
     cases = [_entry(each, s, is_red=each.id in red) for each in s.entries]
     cases += [_regression(each, s) for each in s.regressions]
-    cases += map(_configuration, jobs, jobs.values())
+    cases += map(_configuration, jobs, jobs.values(), strict=True)
     for system, reason in s.started.untested.items():
         cases.append(Case("systems", f"{system} is tested", Valid.HARNESS_ERROR, reason, reason))
     for name, reason in s.started.skipped.items():

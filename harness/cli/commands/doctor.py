@@ -92,7 +92,7 @@ def image(base: str | None) -> int:
 
     \b
         sunder image
-        sunder image --base python:3.12-slim
+        sunder image --base python:3.15-slim
     """
     screen.out(build_node_image(base, screen.note))
     return exits.VALID

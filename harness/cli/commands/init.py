@@ -30,7 +30,7 @@ class Toolchain(NamedTuple):
 
 SETUP_GO = "      - uses: actions/setup-go@v5\n        with: {go-version-file: go.mod}\n"
 SETUP_JAVA = (
-    '      - uses: actions/setup-java@v4\n        with: {distribution: temurin, java-version: "21"}\n'
+    '      - uses: actions/setup-java@v4\n        with: {distribution: temurin, java-version: "25"}\n'
 )
 ALLOW_LOCKSTEP = "sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0   # for lockstep"
 

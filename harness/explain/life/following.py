@@ -52,7 +52,7 @@ def follow_failure(
     claimed = Mistake([], violation[1], "the invariant does not hold") if violation else None
     try:
         trail = _find_trail(history, anomaly, proof, events, polls)
-    except (Undecidable, Malformed, TooLarge):
+    except Undecidable, Malformed, TooLarge:
         trail = None
     if trail is None:
         is_equal = anomaly.kind == "digests-differ" and events and events[0].at_ns < 0
@@ -104,7 +104,7 @@ def follow_siblings(history: History) -> Life | None:
         return None
     try:
         graphs = version_graphs(history).values()
-    except (Undecidable, Malformed, TooLarge):
+    except Undecidable, Malformed, TooLarge:
         return None
     replies = ((len(each.ids), own, each.op) for own in graphs for each in own.replies)
     most, own, seen = max(replies, key=lambda each: each[0], default=(0, None, None))

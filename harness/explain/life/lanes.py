@@ -75,7 +75,7 @@ def decode(encoded: bytes) -> Record:
     """Decodes a record. Returns the empty record if the bytes are empty or damaged."""
     try:
         return versions.decode(encoded) if encoded else EMPTY
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return EMPTY
 
 

@@ -31,7 +31,7 @@ def _follow(polls: Sequence[Event], key: str) -> Iterator[Event]:
     for poll in polls:
         try:
             report = _decode(poll.content)
-        except (msgspec.DecodeError, ValueError):
+        except msgspec.DecodeError, ValueError:
             continue
         # If the poll asks further back than the node remembers changes, the node lists all its records. It then has no
         # record for a key that it does not list.

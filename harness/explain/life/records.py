@@ -227,7 +227,7 @@ def _has_item(version: Version, item: Any) -> bool | None:
     """Whether a cart or a set shows an item. None if it cannot be read."""
     try:
         content = as_mapping(msgspec.json.decode(version.body))
-    except (msgspec.DecodeError, RecursionError, ValueError):
+    except msgspec.DecodeError, RecursionError, ValueError:
         return None
     having = {name for name, each in content.items() if item in (items(each) or ())}
     return bool(having) and "removed" not in having

@@ -63,7 +63,7 @@ class ClientOperations(msgspec.Struct, frozen=True, kw_only=True):
     def __len__(self) -> int:
         return len(self.index)
 
-    def take(self, rows: Ints) -> "ClientOperations":
+    def take(self, rows: Ints) -> ClientOperations:
         """Returns only the operations at these positions."""
 
         def part(column: Ints | Named) -> Ints | Named:

@@ -24,7 +24,7 @@ def read_fault(o: Operation) -> faults.Action | None:
     try:
         # To convert to the union of all faults would be far slower.
         fault = msgspec.convert({**as_mapping(o.invoke.value), "fault": o.f}, faults.FAULTS[o.f])
-    except (msgspec.ValidationError, UnicodeEncodeError):
+    except msgspec.ValidationError, UnicodeEncodeError:
         return None
     if isinstance(fault, FailpointFault) and o.complete is not None:
         reached = as_mapping(as_mapping(o.complete.value).get("after")).get("failpoint")

@@ -43,7 +43,7 @@ This time must be longer than the fault should last, because the fault itself ma
 """
 POLL_S = 0.2
 
-IMAGES = ("sunder-node:latest", "python:3.12-slim-bookworm")
+IMAGES = ("sunder-node:latest", "python:3.15-slim-bookworm")
 """The images to try for helpers. The first one works only if the machine already has it. The second one is public."""
 
 READY = "/var/lib/sunder-ready"

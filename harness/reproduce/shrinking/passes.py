@@ -11,7 +11,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, chain, takewhile, zip_longest
 from operator import mul
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -37,8 +36,6 @@ GAIN_MIN = 10
 
 NEEDED_UNITS, UNLIKELY = 3, 0.1
 """A failure is expected to need about NEEDED_UNITS events. UNLIKELY is the weight of an event that is probably not one of them."""
-
-T = TypeVar("T")
 
 
 # Large steps
@@ -204,7 +201,7 @@ def _narrow(s: Shrinker, number: int, name: str) -> None:
     remove_most(getattr(s.best.faults[number].fault, name, ()), drop)
 
 
-def remove_most(
+def remove_most[T](
     units: Sequence[T], drop: Callable[[Sequence[T]], bool], weights: Sequence[float] = ()
 ) -> None:
     """Probabilistic delta debugging (Wang et al. 2021): always tries to drop the units with the highest expected gain.

@@ -45,7 +45,7 @@ def charts(history: History, timeline: Timeline, samples: Sequence[Sample]) -> l
     try:
         limits = guarantee_of(history, "resources", ResourceGuarantee).by_resource()
         usage = read_samples(history)
-    except (msgspec.ValidationError, Malformed):  # the verdict says what is wrong
+    except msgspec.ValidationError, Malformed:  # the verdict says what is wrong
         limits, usage = {}, {}
     medians, slowest = _latencies(timeline)
     found = [

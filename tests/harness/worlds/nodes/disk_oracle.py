@@ -76,7 +76,7 @@ class Folder:
         self.versions: dict[str, list[File | Folder | None]] = {}
         """What each name has referred to since the last sync. None means that it did not exist."""
 
-    def add(self, name: str, inode: "File | Folder") -> None:
+    def add(self, name: str, inode: File | Folder) -> None:
         self.names[name] = inode
         self.versions.setdefault(name, [None]).append(inode)
 
@@ -97,7 +97,7 @@ class Folder:
             for child, inodes in allowed.items()
         )
 
-    def walk(self, prefix: str = "") -> "Iterator[tuple[str, File | Folder]]":
+    def walk(self, prefix: str = "") -> Iterator[tuple[str, File | Folder]]:
         for name, inode in self.names.items():
             yield prefix + name, inode
             if isinstance(inode, Folder):

@@ -32,7 +32,7 @@ def play(serve: Serve, scene: Callable[[NodeTransport], Awaitable[None]]) -> int
             connections += 1
             try:
                 await serve(reader, writer)
-            except (asyncio.IncompleteReadError, asyncio.CancelledError, ConnectionError):
+            except asyncio.IncompleteReadError, asyncio.CancelledError, ConnectionError:
                 pass  # the client has closed its connection
             finally:
                 writer.close()

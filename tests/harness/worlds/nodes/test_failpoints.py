@@ -384,7 +384,9 @@ def count_breakpoints(pid: str) -> int:
             if rights == "r-xp" and path == "/tiny":
                 start, end = (int(each, 16) for each in span.split("-"))
                 memory.seek(start)
-                count += sum(map(int.__ne__, memory.read(end - start), program[int(offset, 16) :]))
+                count += sum(
+                    map(int.__ne__, memory.read(end - start), program[int(offset, 16) :], strict=False)
+                )
     return count
 
 
