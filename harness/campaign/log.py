@@ -305,8 +305,10 @@ def describe_unread(folder: Path) -> str:
 @contextmanager
 def open_log(folder: Path) -> Generator[Log]:
     """Reads the log in a folder, or creates it. Raises UsageError if it is damaged, and NotWritten if the disk is full."""
-    with _explaining(folder / FILE):
-        connection = sqlite3.connect(folder / FILE)
+    with _explaining(file := folder / FILE):
+        if file.is_file() and not file.stat().st_size and any(folder.glob("*/")):
+            raise sqlite3.DatabaseError("it is empty, but the folder has runs")  # SQLite would begin anew
+        connection = sqlite3.connect(file)
     with closing(connection):
         yield Log(connection, folder)
 

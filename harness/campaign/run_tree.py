@@ -21,6 +21,8 @@ BLOCK_BYTES = 512
 
 _SMALL_RUN = re.compile(r"[\w-]+-[0-9a-f]{6}")
 _TEMPORARY = re.compile(r"\..+-\d+")
+_SUFFIXES = {run_files.NODES: ".log", run_files.CLIENT: ".txt"}
+"""The only files that sunder writes into these folders of a run."""
 
 
 @dataclass
@@ -67,6 +69,10 @@ def find_own_file(run: Path) -> Path | None:
                 return found
         elif not (path.name in run_files.NAMES or path.name in more or _TEMPORARY.fullmatch(path.name)):
             return path
+        elif suffix := _SUFFIXES.get(path.name):
+            files = (each for each in sorted(path.rglob("*")) if each.is_symlink() or each.is_file())
+            if found := next((each for each in files if each.suffix != suffix), None):
+                return found
     return None
 
 

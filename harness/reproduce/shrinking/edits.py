@@ -52,6 +52,12 @@ def remove_last_settle(schedule: Schedule) -> Schedule:
             return schedule
 
 
+def read_all_used_keys(schedule: Schedule) -> Schedule:
+    """Adds the keys of the operations to those of the final reads, if the schedule names any."""
+    used = (op.key for op in schedule.ops if isinstance(op.key, str))
+    return replace(schedule, keys=(*dict.fromkeys((*schedule.keys, *used)),)) if schedule.keys else schedule
+
+
 def shorten_pauses(schedule: Schedule, pause_ns_max: int) -> Schedule:
     return pacing.change_gaps(schedule, lambda _, gap_ns: min(gap_ns, pause_ns_max))
 

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
@@ -92,6 +93,9 @@ class Shrinker:
 
         `step` is for the progress line. Raises BudgetSpent if there is no time to find that out.
         """
+        if find_checker(self.question.checker).subject != "run":
+            # With an unread key, the run would be unknown on a correct build, and could prove no fix.
+            candidate = edits.read_all_used_keys(candidate)
         settings = with_families_of(settings or self.settings, candidate)
         is_simpler = rank(settings, candidate) < rank(self.settings, self.best)
         if candidate.length_ns > self.length_ns_max or not (is_simpler or self.found is None):

@@ -118,12 +118,13 @@ def test_a_budget_that_is_too_small_says_so_and_keeps_the_runs_of_the_user() -> 
 
 
 def test_the_files_and_links_of_the_user_stay_with_their_runs() -> None:
-    noted, with_link, small, linked, moved, plain = add_night(*[[]] * 6)
+    noted, with_link, small, linked, moved, plain, deep = add_night(*[[]] * 7)
+    (deep / "nodes").mkdir(exist_ok=True)
     (small / "lost-0a1b2c").mkdir()
     (plain / "lost-0a1b2c").mkdir()
     page = '<a href="gone.html">mine</a>'
     files = [noted / "notes.md", small / "lost-0a1b2c/fix.patch", FOLDER / "campaign-0.html"]
-    files += [RUNS / "index.html", FOLDER / "cart/notes.md"]
+    files += [RUNS / "index.html", FOLDER / "cart/notes.md", deep / "nodes/n1.md"]
     for each in files:
         each.write_text(page)
     (with_link / "nodes").symlink_to("/nowhere")

@@ -119,8 +119,9 @@ def test_a_file_that_a_full_disk_refuses_is_missing_and_not_old(
     assert not [*tmp_path.iterdir()]
 
 
-def test_a_damaged_log_is_refused_in_one_sentence(tmp_path: Path) -> None:
+@pytest.mark.parametrize("content", ["not a database" * 100, ""], ids=["overwritten", "emptied"])
+def test_a_damaged_log_is_refused_in_one_sentence(tmp_path: Path, content: str) -> None:
     project = Project(tmp_path, "tiny", "", KILLS)
-    project.results.mkdir(parents=True)
-    (project.results / "log.sqlite").write_text("not a database" * 100)
+    (project.results / "register").mkdir(parents=True)
+    (project.results / "log.sqlite").write_text(content)
     assert "log.sqlite is damaged" in project.campaign(code=254).said

@@ -110,6 +110,14 @@ def start(
     return Shrinker(oracle, question, witness, found.anomaly, SETTINGS, best, best.length_ns, found), tried
 
 
+def test_a_small_run_reads_each_key_that_it_still_writes() -> None:
+    three = make(3)
+    both = replace(three, ops=(*three.ops[:2], replace(three.ops[2], key="y")))
+    shrinker, _ = start(both, lambda _: True)
+    assert shrinker.consider(replace(both, ops=both.ops[1:], keys=("x",)), "fewer final reads")
+    assert shrinker.best.keys == ("x", "y")
+
+
 def test_each_kind_of_simplicity_outweighs_all_later_ones() -> None:
     two, best = (Kill(N1), Kill(N1)), dict[str, Any](fails_fast=True, keys=("x",))
     simplest_first = [
