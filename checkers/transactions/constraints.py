@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from copy import copy
 from itertools import pairwise
-from typing import Any, Literal, NamedTuple, cast
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 import numpy as np
@@ -172,7 +172,7 @@ def edges_between(source: Any, target: Any, cause_from: Any = UNSET, cause_to: A
 
 def among(values: Any, known: Any) -> Any:
     """Does the same as `np.isin(values, known)`, but faster."""
-    ordered = cast("Any", np.sort(known))
+    ordered = np.sort(known)
     return ordered.searchsorted(values, "left") < ordered.searchsorted(values, "right")
 
 

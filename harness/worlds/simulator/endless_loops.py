@@ -13,7 +13,7 @@ import sys
 import threading
 import time
 from collections import Counter
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import cache, partial
 from types import CodeType, FrameType
@@ -117,7 +117,7 @@ class LoopWatch:
                 self._is_ending = True  # the node's code may catch the exception
                 raise _Ended
 
-    def _end_if_endless(self, variables: dict[str, Any]) -> bool:
+    def _end_if_endless(self, variables: Mapping[str, Any]) -> bool:
         """`variables` are those of `SimLoop.drive`. It would be slower if it stored its event elsewhere."""
         seconds = len(self._samples) * TICK_SECONDS / (TRACING_FACTOR if sys.gettrace() else 1)
         if seconds < WHILE_SECONDS:

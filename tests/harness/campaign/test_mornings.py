@@ -13,6 +13,8 @@ import pytest
 from tiny_projects import CALM, KILLS, POWER_LOSSES, Ended, Project, finish
 from waiting import wait_for
 
+from sunder.harness.campaign import log
+
 pytestmark = pytest.mark.slow
 
 WARNING = "WARN catchup failed, too many retries"
@@ -215,6 +217,8 @@ def test_the_suggested_command_closes_a_bug_whose_small_run_is_gone(tmp_path: Pa
     project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": 1})
     project.campaign(code=1)
     shutil.rmtree((project.results / project.entries[0]["report"]).parent)
+    with log.open_log(project.results) as opened:
+        opened.replace_copies({})  # as for a run that is too large for a copy
     project.commit("Drop the cache", "")
     project.campaign(code=2)
     (file := project.folder / "sunder.yaml").rename(tmp_path / "away")  # a campaign file needs none

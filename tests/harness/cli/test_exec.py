@@ -155,7 +155,7 @@ def test_a_sanitizer_reports_only_real_mistakes(
 def test_gdb_stops_at_a_breakpoint_and_where_the_command_hangs(tmp_path: Path) -> None:
     source = """
         __thread int own = 7;
-        int pause(), close(); void step(int n) {} void stuck() { pause(); } int main() { close(-1); step(42); stuck(); }
+        int pause(), close(int); void step(int n) {} void stuck() { pause(); } int main() { close(-1); step(42); stuck(); }
     """
     (tmp_path / "script").write_text(
         "break step\ncontinue\nprint {n, own, (int) errno}\ncontinue\nbacktrace\n"
@@ -199,8 +199,8 @@ def test_a_missing_program_is_no_failure_of_a_seed() -> None:
 @pytest.mark.slow
 def test_a_failure_names_the_gap_that_may_explain_it(tmp_path: Path) -> None:
     assert "cat asked for /proc/slabinfo" in python(*EXEC, "cat", "/proc/slabinfo", at=tmp_path).stderr
-    survivor = "import os, time\nfor each in (os.pidfd_open, lambda _: os.openpty()):\n"
-    survivor += " try: each(1)\n except OSError: time.sleep(2)\nexit(1)"
+    survivor = "import ctypes, os, time\nctypes.CDLL(None).syscall(434, 1, 0); time.sleep(2)\n"
+    survivor += "try: os.openpty()\nexcept OSError: time.sleep(2)\nexit(1)"
     assert (
         "refused the system call pidfd_open; the terminal /dev/ptmx"
         in python(*EXEC, sys.executable, "-c", survivor, at=tmp_path).stderr
