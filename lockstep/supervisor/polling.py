@@ -5,14 +5,13 @@ from __future__ import annotations
 import errno
 import struct
 from collections.abc import Generator, Sequence
-from select import POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT, POLLPRI
+from select import POLLERR, POLLHUP, POLLIN, POLLMSG, POLLNVAL, POLLOUT, POLLPRI
 
 from sunder.lockstep.supervisor.clock import MS, NEVER, US
 from sunder.lockstep.supervisor.descriptors import Descriptor, Descriptors
 from sunder.lockstep.supervisor.scheduler import Blocking, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.time import read_span_ns, write_span_ns
-from sunder.lockstep.supervisor.tracee import NUMBER, Address, Long
-from sunder.machine.syscalls import Call
+from sunder.lockstep.supervisor.tracee import Address, Long
 
 POLLS_MAX, CONTROLLER_POLLS_MAX = 8, 200
 """A thread that polls in vain more often than this waits for a tick. Event loops do so until their next timer is due."""
@@ -149,7 +148,8 @@ class Polling:
     ) -> Generator[Wait, None, list[int]]:
         """Returns the events of each descriptor, as soon as one has any that count, or when the time is over."""
         scheduler, until_ns = self._scheduler, self._find_end_ns(thread, span_ns)
-        if span_ns and thread.node.is_controller and thread.registers[NUMBER] == Call.ppoll:
+        # The controller's own loop asks for POLLMSG, which Linux ignores.
+        if span_ns and thread.node.is_controller and watched and watched[0][1] & POLLMSG:
             until_ns = scheduler.now_ns + span_ns  # a replay must begin each event at its exact time
         while True:
             found = [descriptor.poll(events) for descriptor, events in watched]

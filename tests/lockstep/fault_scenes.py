@@ -254,8 +254,8 @@ def a_power_loss_keeps_only_the_synced_part_of_a_mapping(ask):
 @scene
 def a_power_loss_keeps_a_write_that_syncs_itself_but_none_through_a_changed_mapping(ask):
     file = os.open("/data/both", os.O_CREAT | os.O_RDWR)
-    os.pwritev(file, [b"kept"], 0, os.RWF_DSYNC)
-    libc = ctypes.CDLL(None)
+    libc, text = ctypes.CDLL(None), ctypes.create_string_buffer(b"kept")
+    libc.pwritev2(file, struct.pack("PN", ctypes.addressof(text), 4), 1, ctypes.c_long(0), 2)  # RWF_DSYNC
     libc.mmap.restype = ctypes.c_void_p
     address = ctypes.c_void_p(libc.mmap(None, 4, mmap.PROT_READ, mmap.MAP_SHARED, file, 0))
     libc.mprotect(address, 4, mmap.PROT_WRITE)

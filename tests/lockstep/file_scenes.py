@@ -10,13 +10,14 @@ import json
 import mmap
 import os
 import socket
+import struct
 import sys
 import time
 from pathlib import Path
 
 LIBC = ctypes.CDLL(None)
 PAGE, CONTROL = 4096, ("10.0.0.254", 9)
-PUNCH_HOLE, ZERO_RANGE, UTIME_OMIT = 3, 16, (1 << 30) - 2
+RWF_DSYNC, PUNCH_HOLE, ZERO_RANGE, UTIME_OMIT = 2, 3, 16, (1 << 30) - 2
 UTIME, GETDENTS, UTIMES, REALTIME_COARSE = 132, 217, 235, 5
 
 
@@ -25,6 +26,12 @@ def attempt(function, *arguments):
         return function(*arguments)
     except OSError as problem:
         return errno.errorcode[problem.errno]
+
+
+def copy_file_range(source, target, size, *offsets):
+    """Some builds of Python lack `os.copy_file_range`."""
+    first, second, *_ = *(ctypes.byref(ctypes.c_long(each)) for each in offsets), None, None
+    return LIBC.copy_file_range(source, first, target, second, ctypes.c_size_t(size), 0)
 
 
 def make(name, content=b"", flags=os.O_CREAT):
@@ -66,7 +73,7 @@ def sendfile_copies_between_files():
     source, target = make("source", b"abcdef"), make("target")
     os.lseek(source, 3, os.SEEK_SET)
     sizes = [os.sendfile(target, source, *each) for each in ((1, 2), (None, 99), (None, 99))]
-    sizes += [os.copy_file_range(source, target, 2, *each) for each in ((0, 1), (4,), ())]
+    sizes += [copy_file_range(source, target, 2, *each) for each in ((0, 1), (4,), ())]
     return sizes, Path("target").read_text()
 
 
@@ -165,7 +172,8 @@ def msync_keeps_only_its_range():
 def a_write_that_syncs_itself_keeps_only_its_pages():
     os.fsync(file := make("file", b"o" * 3 * PAGE))
     os.pwrite(file, b"n" * 3 * PAGE, 0)
-    os.pwritev(file, [b"x"], PAGE + 1, os.RWF_DSYNC)
+    text = ctypes.create_string_buffer(b"x")
+    LIBC.pwritev2(file, struct.pack("PN", ctypes.addressof(text), 1), 1, ctypes.c_long(PAGE + 1), RWF_DSYNC)
     lose_power()
     return Path("file").read_text()[::PAGE]
 
@@ -185,7 +193,7 @@ def sendfile_needs_a_sync():
     source, target = make("source", b"keptlost"), make("target")
     os.sendfile(target, source, 0, 4)
     os.fsync(target)
-    os.sendfile(target, source, 4, 2), os.copy_file_range(source, target, 2, 6)
+    os.sendfile(target, source, 4, 2), copy_file_range(source, target, 2, 6)
     lose_power()
     return Path("target").read_text()
 
