@@ -232,7 +232,7 @@ def test_checking_a_longer_history_needs_no_more_memory(
     request.addfinalizer(partial(gc.set_threshold, *gc.get_threshold()))
     gc.set_threshold(700)  # garbage must not count
     peaks: list[int] = []
-    for count in (1, 15, 35):  # the first one imports the checkers
+    for count in (1, 35, 70):  # the first one imports the checkers, and the second fills the buffers
         path = write_history(tmp_path / f"{count}.jsonl.gz", count)
         gc.collect()
         tracemalloc.start()
