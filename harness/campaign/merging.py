@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.entries import Entry, Part, Run
 from sunder.harness.campaign.records import Sighting
+from sunder.nemeses.harm import Harm
 
 RELATED_SHARE_MIN = 3 / 4
 """Two frequent bugs sometimes hit the same key by chance. So two failures must be related in this share of their common runs."""
@@ -20,7 +21,7 @@ def merge(entries: Sequence[Entry]) -> list[Entry]:
     """Returns the merged entries, in the order of their first parts."""
     merged = dict[str, Entry]()
     hosts = dict[str, str]()
-    for entry in sorted(entries, key=lambda each: each.failure.severity):
+    for entry in sorted(entries, key=lambda each: (each.failure.severity, not _needs_damage(each))):
         reasons = ((host, _find_reason(host, entry)) for host in merged.values())
         host, why = next((each for each in reasons if each[1]), (entry, ""))
         merged[host.id] = _add(host, Part(entry, why)) if why else entry
@@ -37,6 +38,8 @@ def _find_reason(host: Entry, other: Entry) -> str:
     commits = {each.commit for each in (host, *(part.entry for part in host.parts)) if each.commit}
     if commits and other.commit:
         return "the same commit has caused both" if commits == {other.commit} else ""
+    if _follows_same_damage(host, other):
+        return "both come after damage to a node's files, which can cause any error"
     if _is_told_apart(host, other):
         return ""
     if _comes_with(host, other):
@@ -59,16 +62,34 @@ def _get_state(entry: Entry) -> tuple[object, ...]:
     )
 
 
+def _needs_damage(entry: Entry) -> bool:
+    """Whether shrinking has shown that a node breaks only if its files are damaged."""
+    needs = entry.needs
+    return entry.failure.category.breaks_node and needs is not None and Harm.DAMAGED in needs.effects
+
+
+def _follows_same_damage(host: Entry, other: Entry) -> bool:
+    """Whether both are errors of a node that has read garbage. Their text and their frames then name no cause."""
+    if not (_needs_damage(host) and other.failure.category.breaks_node) or _is_own_bug(host, other):
+        return False
+    if other.needs is not None:
+        return _needs_damage(other)
+    return all(Harm.DAMAGED in run.job.conditions.possible_effects for run in other.all_runs)
+
+
+def _is_own_bug(host: Entry, other: Entry) -> bool:
+    """An older failure is no result of a newer bug. A run that a mute or a commit has set apart stays apart."""
+    return bool(other.since.campaign < host.since.campaign or other.clue or other.example.innocent_commits)
+
+
 def _is_told_apart(host: Entry, other: Entry) -> bool:
-    """Whether anything suggests two bugs. An older failure is no result of a newer bug, and each alarm names its own cause."""
+    """Whether anything suggests two bugs. Each alarm names its own cause."""
     return bool(
-        (host.needs is not None and other.needs is not None)
-        or other.since.campaign < host.since.campaign
+        _is_own_bug(host, other)
+        or (host.needs is not None and other.needs is not None)
         or other.failure.family != host.failure.family
         or other.failure.symptom == host.failure.symptom
         or other.failure.origin
-        or other.clue
-        or other.example.innocent_commits
     )
 
 

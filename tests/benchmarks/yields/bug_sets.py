@@ -28,8 +28,8 @@ Causes = dict[str, set[str]]
 REPLAY = """
 import json, sys, sunder
 for run in sys.argv[1:]:
-    found = sunder.replay(run).anomalies
-    print("failures", json.dumps([{"checker": a.checker, "kind": a.kind, "origin": a.origin} for a in found]))
+    found = [(c.checker, a) for c in sunder.replay(run).checks if c.valid == "invalid" and c.judged for a in c.anomalies]
+    print("failures", json.dumps([{"checker": name, "kind": a.kind, "origin": a.origin} for name, a in found]))
 """
 
 
@@ -175,6 +175,10 @@ class RaftBugs(BugSet):
         _patch("".join(PATCHES[each].read_text() for each in bugs), self.folder).check_returncode()
         subprocess.run(["make", "--silent"], cwd=self.folder, check=True)
 
+    def find_causes(self, shown: dict[Path, Failures]) -> dict[Path, Causes]:
+        self.call("-m", "sunder", "try")  # `sunder.replay` runs only a project that has been used here
+        return super().find_causes(shown)
+
     def describe_campaign(self, first_seed: int) -> dict[str, Any]:
         defaults = {"nemesis": "all", "vary": "all", "dense": True, "time": "8s"}
         return {
@@ -223,7 +227,7 @@ def hash_witnesses(run: Path) -> str:
 def _read_anomalies(run: Path) -> list[dict[str, Any]]:
     checks = json.loads((run / "results.json").read_bytes())["results"]
     failed = (each for each in checks if each["valid"] == "invalid" and each.get("judged", True))
-    return [each for check in failed for each in check.get("anomalies", ())]
+    return [each | {"checker": check["checker"]} for check in failed for each in check.get("anomalies", ())]
 
 
 def _overlap(one: PlantedBug, other: PlantedBug) -> bool:

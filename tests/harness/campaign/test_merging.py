@@ -121,6 +121,27 @@ def test_entries_merge_only_with_evidence_of_one_cause(log: list[AnyRecord], ent
     assert sort(log) == entries
 
 
+@pytest.mark.parametrize(
+    ("first_needs", "second_has", "second_needs", "entries"),
+    [
+        ("rot", "rot kill", "", ["ab"]),
+        ("rot", "rot kill", "rot", ["ab"]),
+        ("rot", "rot kill", "kill", ["a", "b"]),
+        ("rot", "kill", "", ["a", "b"]),
+        ("kill", "rot kill", "", ["a", "b"]),
+        ("kill", "rot kill", "kill", ["a", "b"]),
+    ],
+)
+def test_errors_after_damaged_files_are_one_entry(
+    first_needs: str, second_has: str, second_needs: str, entries: list[str]
+) -> None:
+    other = make_failure("dynamo", "logs", "panic", "decode")
+    log: list[AnyRecord] = [red("b", other, conditions=having(*second_has.split()))]
+    log += [red("a", PANIC, conditions=having("rot", "kill")), small("a", having(first_needs), PANIC)]
+    log += [small("b", having(second_needs), other)] if second_needs else []
+    assert sorted("".join(sorted(each)) for each in sort(log)) == entries
+
+
 def test_an_entry_says_why_it_includes_another() -> None:
     [entry] = (summary := summarize([BOTH, ALONE])).entries
     assert text.list_also(entry, summary) == [
