@@ -70,10 +70,14 @@ def find_own_file(run: Path) -> Path | None:
         elif not (path.name in run_files.NAMES or path.name in more or _TEMPORARY.fullmatch(path.name)):
             return path
         elif suffix := _SUFFIXES.get(path.name):
-            files = (each for each in sorted(path.rglob("*")) if each.is_symlink() or each.is_file())
-            if found := next((each for each in files if each.suffix != suffix), None):
+            if found := next((each for each in sorted(path.rglob("*")) if _is_foreign(each, suffix)), None):
                 return found
     return None
+
+
+def _is_foreign(path: Path, suffix: str) -> bool:
+    is_written = path.is_dir() or path.suffix == suffix or _TEMPORARY.fullmatch(path.name)
+    return path.is_symlink() or not is_written
 
 
 def measure_files(folder: Path) -> int:

@@ -84,11 +84,13 @@ def test_files_behind_links_are_not_deleted(runs: Path, tmp_path: Path) -> None:
     (runs / "cart").symlink_to(tmp_path / "precious" / "cart")
     (runs / "nightly").mkdir()
     (runs / "nightly" / "cart").symlink_to(tmp_path / "precious" / "cart")
-    inside = many_runs.one(runs, 1, workload="set")
-    (inside / "nodes").mkdir()
-    (inside / "nodes" / "n1").symlink_to(tmp_path / "precious")
+    linking, killed = (many_runs.one(runs, number, workload="set") for number in (1, 2))
+    for each in (linking, killed):
+        (each / "nodes").mkdir()
+    (linking / "nodes" / "n1.log").symlink_to(tmp_path / "precious")
+    (killed / "nodes" / ".n1.log-4711").touch()
     assert call(["prune", "--keep", "0", "--yes"]) == 0
-    assert not inside.exists()
+    assert (linking.exists(), killed.exists()) == (True, False)
     assert all((each / run_files.RESULTS).is_file() for each in outside)
 
 
