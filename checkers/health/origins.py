@@ -28,6 +28,9 @@ _VALUES = re.compile(
 )
 """Matches the parts of an error that depend on the data or on the build, such as values, paths and line numbers."""
 
+_BARE_PLACE = re.compile(r"(?P<file>[^\s:]+):\d+")
+"""Matches a frame that names no function, as in a panic of Rust."""
+
 _EXCEPTION = re.compile(r"(?:Error|Exception)\b")
 
 _WORD = re.compile(r"(?:\w+[.$])*(\w+|(?<= )(?:[<>]=?|[=!]=)(?= ))")
@@ -43,12 +46,27 @@ def identify_bug(alarm: Match) -> tuple[str, str]:
     ('crash/panic: no member # at # for #', '')
     """
     kind = "crash" if alarm.kind in ("last", "uncaught") else alarm.kind
-    place = alarm.origin or _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
+    message = _VARYING.sub("#", alarm.text) + (f" ({alarm.where})" if alarm.where else "")
+    place = drop_line(alarm.origin, alarm.text) or message
     error = alarm.signal or ""
     # The last line before an exit may be about anything, unless it names an exception.
     if alarm.origin and alarm.signal is None and (alarm.kind != "last" or _EXCEPTION.search(alarm.text)):
         error = name_error(alarm.text, alarm.origin, alarm.trace)
     return f"{kind}/{place.replace('/', ' ')[:ORIGIN_MAX]}", error
+
+
+def drop_line(frames: str, text: str) -> str:
+    """Takes the line out of a frame without a function, because any edit above it moves the line.
+
+    The column from the alarm's `text` takes its place, and tells apart the many calls of `unwrap` in one file.
+
+    >>> drop_line("log.rs:41", "panicked at src/log.rs:41:9: gap"), drop_line("log.cc:41", ""), drop_line("load, main", "")
+    ('log.rs, column 9', 'log.cc', 'load, main')
+    """
+    if not (place := _BARE_PLACE.fullmatch(frames)):
+        return frames
+    column = re.search(rf"{re.escape(frames)}:(\d+)", text)
+    return place["file"] + (f", column {column[1]}" if column else "")
 
 
 def name_error(text: str, origin: str = "", trace: Sequence[str] = ()) -> str:

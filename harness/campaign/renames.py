@@ -1,7 +1,7 @@
 """Follows the names in records and notes of earlier releases to the failures that they meant.
 
 An old name may stand for several failures of today. `lost` also meant a change that a watch has missed, and the name of an
-alarm lacked its error. The failures in the log show which of them was meant.
+alarm lacked its error, and could have a line number. The failures in the log show which of them was meant.
 """
 
 from collections import defaultdict
@@ -60,7 +60,7 @@ def follow_records(records: Sequence[AnyRecord]) -> list[AnyRecord]:
                 own = _Names(_list_failures([record]))
                 yield replace(record, blamed={new: blamed[old] for old in blamed for new in own.follow(old)})
             case SmallRun() | Trace():
-                failure = _add_error(record.failure, jobs.get(record.job))
+                failure = _follow_failure(record.failure, jobs.get(record.job))
                 more = (
                     {"base_symptoms": names.follow(*record.base_symptoms)}
                     if isinstance(record, Trace)
@@ -135,11 +135,12 @@ def _list_failures(jobs: Iterable[Outcome]) -> Iterator[Failure]:
     return (failure for job in jobs for failure, _ in job.failures)
 
 
-def _add_error(failure: Failure, job: Outcome | None) -> Failure:
-    """Gives a failure the error that it has in its job, because the records about it are found by its symptom."""
+def _follow_failure(failure: Failure, job: Outcome | None) -> Failure:
+    """Gives a failure the origin and the error that it has in its job, because records are found by its symptom."""
     own = (
         each
         for each in _list_failures([job] if job else [])
         if find_old_symptom(each) == find_old_symptom(failure)
     )
-    return replace(failure, error=next(own, failure).error)
+    found = next(own, failure)
+    return replace(failure, origin=found.origin, error=found.error)

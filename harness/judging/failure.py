@@ -41,6 +41,8 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     """The cause, if the run identifies it. For an alarm, these are the top frames of its stack trace."""
     error: str = ""
     """The type of the error at these frames, such as `KeyError`."""
+    old_origin: str = ""
+    """The origin under which an earlier release has filed it, if that was another one."""
     log_lines: tuple[str, ...] = msgspec.field(default=(), name="marks")
     """Templates of log lines that distinguish this failure from others with the same symptom. Only a campaign finds them.
 

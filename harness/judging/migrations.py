@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.health.origins import identify_bug, name_error
+from sunder.checkers.health.origins import drop_line, identify_bug, name_error
 from sunder.checkers.kinds import Category
 from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly, Verdict, label
@@ -45,6 +45,8 @@ def migrate_failure(failure: dict[str, Any], message: str) -> dict[str, Any]:
         }
     elif old.checker == ALARMS:
         changes = {"category": Category.ALARM, "error": _read_error(f"{old.kind}/{old.origin}", message)}
+        if (origin := drop_line(old.origin, message)) != old.origin:
+            changes |= {"origin": origin, "old_origin": old.origin}
     elif old.checker in ("harness", "unknown"):
         return failure
     else:
@@ -60,7 +62,10 @@ def migrate_verdicts(verdicts: Iterable[Verdict]) -> tuple[Verdict, ...]:
         if not (each.origin and each.category.breaks_node):
             return each
         error = errors.setdefault(each.origin, _read_error(each.origin, each.message, each.trace))
-        return msgspec.structs.replace(each, error=error)
+        kind, slash, frames = each.origin.partition("/")
+        return msgspec.structs.replace(
+            each, error=error, origin=kind + slash + drop_line(frames, each.message)
+        )
 
     return tuple(
         verdict
@@ -74,11 +79,11 @@ def migrate_verdicts(verdicts: Iterable[Verdict]) -> tuple[Verdict, ...]:
 
 def migrate_chosen(failure: dict[str, Any], anomalies: Iterable[Anomaly]) -> dict[str, Any]:
     """Like `migrate_failure`, for the failure that a run with these anomalies stands for."""
-    origin = f"{failure.get('kind')}/{failure.get('origin')}"
-    errors = [
-        {"error": each.error} for each in anomalies if each.origin == origin and "category" not in failure
-    ]
-    return migrate_failure(failure, "") | next(iter(errors), dict[str, str]())
+    for each in () if "category" in failure else anomalies:
+        frames = drop_line(str(failure.get("origin")), each.message)
+        if each.origin == f"{failure.get('kind')}/{frames}":
+            return migrate_failure(failure, each.message) | {"error": each.error}
+    return migrate_failure(failure, "")
 
 
 def migrate_needs(needs: dict[str, Any], system: str, anomalies: Iterable[Anomaly]) -> dict[str, Any]:
@@ -94,7 +99,8 @@ def find_old_symptom(failure: Failure) -> str:
     if failure.origin in _HALF_ALIVE and failure.category is Category.OUTAGE:
         return Failure(failure.system, ALARMS, failure.origin, Category.ALARM).symptom
     category = Category.LOSS if failure.kind in _LOST else Category.WRONG_ANSWER
-    return msgspec.structs.replace(failure, category=category, error="").symptom
+    origin = failure.old_origin or failure.origin
+    return msgspec.structs.replace(failure, category=category, origin=origin, error="").symptom
 
 
 def migrate_fingerprint(fingerprint: str) -> str:

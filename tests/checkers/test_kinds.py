@@ -103,6 +103,15 @@ def test_an_error_includes_the_other_lines_that_say_what_went_wrong(text, trace,
     assert identify_bug(Match(1, "crash", text, origin="apply", trace=trace))[1] == error
 
 
+def test_a_panic_of_rust_keeps_its_name_if_its_line_moves():
+    def name(line, column):
+        return identify_bug(
+            Match(1, "thread", f"panicked at src/a.rs:{line}:{column}: None", origin=f"a.rs:{line}")
+        )
+
+    assert name(3, 56) == name(4, 56) == ("thread/a.rs, column 56", "None") != name(9, 17)
+
+
 @pytest.mark.parametrize(("text", "error"), [("INFO shutting down", ""), ("KeyError: 7", "KeyError")])
 def test_the_last_line_of_a_log_is_an_error_only_if_it_names_an_exception(text, error):
     assert identify_bug(Match(1, "last", text, origin="apply")) == ("crash/apply", error)

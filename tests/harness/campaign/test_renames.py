@@ -7,6 +7,7 @@ watches miss changes. In `panic`, an assertion in the function `answer` fails.
 import lzma
 from datetime import timedelta
 
+import msgspec
 import pytest
 from commands import printed
 from failures import make_failure
@@ -99,3 +100,20 @@ def test_an_old_mute_can_be_cleared_by_todays_name(tmp_path):
 def test_a_deaf_leader_was_stored_as_an_alarm():
     record = migrate_record({"failure": {"system": "db", "checker": "logs", "kind": "deaf"}})
     assert Failure(**record["failure"]) == make_failure("db", "availability", "no-failover", "deaf")
+
+
+def test_an_old_mute_of_a_panic_with_a_line_number_covers_only_that_panic(tmp_path):
+    def migrate(line, column):
+        failure = {"system": "tiny", "checker": "logs", "kind": "thread", "origin": f"a.rs:{line}"}
+        message = f"Dead thread: n1 logged at 1 s: thread 'a' panicked at src/a.rs:{line}:{column}: no term"
+        return msgspec.convert(migrate_record({"failure": failure, "message": message})["failure"], Failure)
+
+    old = read_log(tmp_path, "panic")
+    started, *jobs = (
+        replace(each, is_migrated=True) for each in add_night(old, migrate(3, 56), migrate(9, 17))
+    )
+    muted = {"logs/thread/a.rs:3/tiny": notes.Note(muted=True, version=1)}
+    assert {each.id: each.is_accepted for each in list_entries([started, *jobs], muted)} == {
+        "logs/thread/a.rs, column 56/no term/tiny": True,
+        "logs/thread/a.rs, column 17/no term/tiny": False,
+    }
