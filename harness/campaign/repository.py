@@ -22,6 +22,7 @@ from sunder.harness.campaign.records import Commit
 from sunder.harness.common import own_code, scratch, screen
 from sunder.harness.common.building import BuildFailed, git, run_build
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.common.yaml_text import read_text
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.project.database import OF_ONE_NODE
@@ -191,7 +192,7 @@ class Checkout:
         try:
             self._check_out(commit, without)
             # A commit may be older than the test. It then gets the files of the test as they are today.
-            for name in self._list_missing_checks():
+            for name in {*self._list_missing_checks(), *self._list_missing_env_files()}:
                 (self.copy / name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(self.repository.root / name, self.copy / name)
                 lent.append(self.copy / name)
@@ -250,6 +251,17 @@ class Checkout:
         has_client = self.git("ls-files", "--", client, ":!*.md")
         needed = (name for name in checks if not (has_client and Path(name).is_relative_to(client)))
         return [name for name in needed if (root / name).is_file() and not (self.copy / name).exists()]
+
+    def _list_missing_env_files(self) -> list[str]:
+        """Returns the files such as `.env` beside the build command that the commit lacks. Git usually ignores them."""
+        root = self.repository.root
+        files = (
+            filter(is_env_file, (root / self.repository.folder).glob("*.env*"))
+            if self.repository.build
+            else ()
+        )
+        names = (str(each.relative_to(root)) for each in files if each.is_file())
+        return [name for name in names if not (self.copy / name).exists()]
 
     def hash_code(self, commit: str, without: Sequence[str]) -> str:
         """Returns a hash of the files that `at` would check out, or "" if it cannot do that."""

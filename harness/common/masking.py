@@ -110,6 +110,11 @@ def add_file(text: str) -> None:
         add((name, value) for name, value in variables if name.upper() in _declared and value[:1] != "$")
 
 
+def add_code(file: Path) -> None:
+    """Masks the secrets in the string literals of a program from now on."""
+    add(secret_names.find_in_file(read_settings(file), only_quoted=True))
+
+
 def add_env_files(folder: Path) -> None:
     """Masks the secrets in files such as `.env` and `prod.env` from now on."""
     for file in filter(secret_names.is_env_file, folder.glob("*.env*")):

@@ -11,7 +11,7 @@ from functools import lru_cache
 from pathlib import PurePath
 from urllib.parse import unquote
 
-PASSWORD = r"(?:password|passwd|passphrase|pwd)"
+PASSWORD = r"(?:password|passwd|passphrase|pwd|cli_auth)"
 CREDENTIAL = (
     r"(?:token|secret|credentials?|(?:\b|_|require)pass|\bpw|_pw|masterauth"
     r"|(?:api|access|account|admin|auth|encryption|licen[cs]e|master|private|secret|signing)_?key)"
@@ -23,6 +23,10 @@ _ORDINARY = re.compile(
     r"_(?:file|path|dir|url|uri|endpoint|id|name|type|method|algorithm|encryption|mode|backend|format|policy|prefix)$"
     r"|(?:partition|sort|routing|shard|range|row|cache|foreign)_key$"
 )
+_TERM = re.compile(
+    r"(?:fencing|initial|ring|start|end|page|paging|resume|continuation)_token$|(?:gc|compaction|merge|repair|scan)_pass$"
+)
+"""Matches the terms of databases that end like a credential."""
 
 _NO_VALUE = re.compile(r"(?i)|none|null|nil|true|false|yes|no|on|off|(?:en|dis)abled|[$<{\[|>&*].{0,1}")
 _NUMBERS = re.compile(r"[-+]?\d[-+\d.,]*")
@@ -30,6 +34,19 @@ _PATH = re.compile(r"(?:~|\.{0,2})(?:/[a-z0-9_.-]+)+/?|[\w./-]+\.(?:key|pem|crt|
 _RANDOM = re.compile(r"(?=.{8}).*[A-Za-z]\d+[A-Za-z].*|(?=.{16}).*(?:\d|[a-z][A-Z].*[a-z][A-Z]).*", re.DOTALL)
 
 _LOGIN = re.compile(r"://(?P<user>[^/\s:@]*)(?::(?P<password>[^/\s]+))?@")
+_IN_SYNTAX = tuple(
+    map(
+        re.compile,
+        (
+            r"(?<![\w.-])[\w.-]+:(?P<password>[^\s\"'@]+)@(?:tcp|unix)\(",  # a data source name of Go
+            r"(?i:authorization)[\"']?\s*[:=]\s*f?[\"']?(?i:bearer|basic|token) +(?P<password>[^\s\"']+)",
+            r"\bBearer +(?P<password>[\w.~+/=-]{16,})",
+            r"(?i:\b(?:set)?user) \S+ (?:reset )?on(?: [^\s>]\S*)* >(?P<password>[^\s\"']+)",  # an ACL of Redis
+            rf"(?i)<[\w.-]*(?:{PASSWORD}|secret)>\s*(?P<password>[^<\s]+)\s*</",
+        ),
+    )
+)
+"""Patterns for the passwords that a syntax marks, and no name."""
 _VALUE = r"""(?:"(?P<double>(?:[^"\\]|\\.)*)"|'(?P<single>[^']*)'|(?P<bare>%s))"""
 _IN_TEXT = re.compile(
     r"(?<![\w.-])(?=(?:(?P<flag>--[\w.-]+) +(?!-)|(?P<name>[\w.-]+)(?:=|:?-(?<=\w:-)))"
@@ -42,9 +59,22 @@ _IN_LINE = re.compile(
 _IN_MAPPING = re.compile(
     r"""(?<!\$)[{,]\s*["']?(?P<name>[\w.-]+)["']?[ \t]*:[ \t]*""" + _VALUE % r"[^\s,{}\[]+(?=\s*[,}])"
 )
-_REFERENCE = re.compile(r"(?<!\$)\$[{(A-Z_]")
+_REFERENCE = re.compile(r"(?<!\$)\$[{(A-Z_]|^\{[\w.]*[}\[(]|^%s$")
+"""Matches a variable of a shell, or a field of a format string."""
 
-SETTINGS_SUFFIXES = (".yaml", ".yml", ".conf", ".cfg", ".cnf", ".ini", ".toml", ".properties", ".json")
+SETTINGS_SUFFIXES = (
+    ".yaml",
+    ".yml",
+    ".conf",
+    ".cfg",
+    ".cnf",
+    ".ini",
+    ".toml",
+    ".properties",
+    ".json",
+    ".xml",
+    ".acl",
+)
 
 
 @lru_cache(maxsize=4_096)
@@ -59,7 +89,8 @@ def is_secret(name: str, value: str) -> bool:
     words = _split_words(name)
     is_credential = _is_password(name) or (_CREDENTIAL.search(words) and not _NUMBERS.fullmatch(value))
     is_likely = _DOUBTFUL.search(words) and not _ORDINARY.search(words)
-    if not (is_credential or (is_likely and _RANDOM.fullmatch(value) and not _NUMBERS.fullmatch(value))):
+    looks_random = _RANDOM.fullmatch(value) and not _NUMBERS.fullmatch(value)
+    if _TERM.search(words) or not (is_credential or (is_likely and looks_random)):
         return False
     is_path = _PATH.fullmatch(value) or (value.startswith("/") and os.path.exists(value))
     return has_value(value) and not is_path
@@ -83,7 +114,7 @@ def find_in_variable(name: str, value: str) -> Iterator[tuple[str, str]]:
     """Yields the name and the value of each secret in an option or a variable. It may be a part, as in a URL."""
     if is_secret(name, value):
         yield name, value
-    if "=" in value or "@" in value or "--" in value:
+    if any(each in value for each in ("=", "@", "--", " ", "<")):
         yield from find_in_text(value)
 
 
@@ -93,25 +124,32 @@ def find_in_text(text: str) -> Iterator[tuple[str, str]]:
     >>> [*find_in_text("TOKEN=$TOKEN db --requirepass 'a b' -Dssl.password=c postgres://me:d@db")]
     [('password', 'd'), ('requirepass', 'a b'), ('Dssl.password', 'c')]
     """
+    yield from _find_passwords(text)
+    yield from _select_secrets(_IN_TEXT, text)
+
+
+def _find_passwords(text: str) -> Iterator[tuple[str, str]]:
     for login in _LOGIN.finditer(text):
         password = login["password"] or (login["user"] if len(login["user"]) >= 20 else "")
         if _is_literal(password):
             yield from (("password", each) for each in dict.fromkeys((unquote(password), password)))
-    yield from _select_secrets(_IN_TEXT, text)
+    marked = (each["password"] for pattern in _IN_SYNTAX for each in pattern.finditer(text))
+    yield from (("password", each) for each in marked if _is_literal(each))
 
 
-def find_in_file(text: str) -> Iterator[tuple[str, str]]:
-    """Yields the secrets in a file with one setting in each line, such as YAML or `.env`."""
-    yield from find_in_text(text)
-    yield from _select_secrets(_IN_LINE, text)
-    yield from _select_secrets(_IN_MAPPING, text)
+def find_in_file(text: str, *, only_quoted: bool = False) -> Iterator[tuple[str, str]]:
+    """Yields the secrets in a file such as YAML or `.env`. In code, only a value in quotes can be one."""
+    yield from _find_passwords(text)
+    for pattern in (_IN_TEXT, _IN_LINE, _IN_MAPPING):
+        yield from _select_secrets(pattern, text, only_quoted=only_quoted)
 
 
 def locate(
     text: str, is_wanted: Callable[[str, str], bool], *, only_quoted: bool = False
 ) -> Iterator[tuple[int, int]]:
     """Yields the start and the end of each secret in a file. In code, only a value in quotes can be one."""
-    yield from (each.span("password") for each in _LOGIN.finditer(text) if _is_literal(each["password"]))
+    marked = (each for pattern in (_LOGIN, *_IN_SYNTAX) for each in pattern.finditer(text))
+    yield from (each.span("password") for each in marked if _is_literal(each["password"]))
     for each in (each for pattern in (_IN_TEXT, _IN_LINE, _IN_MAPPING) for each in pattern.finditer(text)):
         group = next(group for group in ("double", "single", "bare") if each[group] is not None)
         name, value = (each["name"] or each["flag"]).lstrip("-"), _read_value(each)
@@ -128,10 +166,12 @@ def list_assignments(text: str) -> dict[str, str]:
     return {each["name"]: _read_value(each) for each in _IN_LINE.finditer(text)}
 
 
-def _select_secrets(assignment: re.Pattern[str], text: str) -> Iterator[tuple[str, str]]:
+def _select_secrets(
+    assignment: re.Pattern[str], text: str, *, only_quoted: bool = False
+) -> Iterator[tuple[str, str]]:
     for each in assignment.finditer(text):
         name, value = (each["name"] or each["flag"]).lstrip("-"), _read_value(each)
-        if is_secret(name, value) and not _REFERENCE.match(value):
+        if not (only_quoted and each["bare"]) and is_secret(name, value) and not _REFERENCE.match(value):
             yield name, value
 
 

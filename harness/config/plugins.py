@@ -27,7 +27,7 @@ import click
 from sunder.checkers.models import MODELS, Model
 from sunder.checkers.registry import CHECKERS
 from sunder.checkers.verdict import Checker
-from sunder.harness.common import secret_hashes
+from sunder.harness.common import masking, secret_hashes
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import options_of
 from sunder.harness.common.paths import find_copy
@@ -385,6 +385,8 @@ def _from_file(path: Path, *, replaces: bool) -> ModuleType:
             f"{path.name} has the same name as the module {path.stem}, so Python cannot load both: rename the file, "
             f"for example to my_{path.name}"
         )
+    for file in follow_imports([path]):
+        masking.add_code(file)
     if path.stem in sys.modules:
         return sys.modules[path.stem]
     with own_files.watch_opens(_READ.setdefault(path, set())):

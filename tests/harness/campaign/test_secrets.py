@@ -24,6 +24,7 @@ from sunder.harness.campaign.hashes import hash_options
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.repository import Repository, copy_repository
 from sunder.harness.common import masking
 from sunder.harness.common.building import BuildFailed, run_build
 from sunder.harness.config.settings import Settings
@@ -305,6 +306,31 @@ def test_a_secret_of_the_shell_is_masked_in_messages_and_files(tmp_path, monkeyp
     assert "'MASKED'" in refused(["run", "--workload", "zq9-of-shell"])
     run_folder.write_file(Path("page.html"), "<b>zq9-of-shell</b>")
     assert Path("page.html").read_text() == "<b>MASKED</b>"
+
+
+def test_the_secrets_in_the_code_of_a_client_are_masked(tmp_path):
+    (tmp_path / "logins.py").write_text('PASSWORD = "zq9-constant"\n')
+    code = """import logins
+def connect(login, password, ring):
+    token = ring.first_token
+    login(password="zq9-keyword", url=f"redis://me:{password}@db", token=token)
+"""
+    (tmp_path / "with_logins.py").write_text(code)
+    script = (
+        "from sunder.harness.config import plugins; from sunder.harness.common.masking import mask\n"
+        "plugins._import('with_logins.py', replaces=False)\n"
+        "print(mask(open('with_logins.py').read() + 'zq9-constant'))"
+    )
+    assert python("-c", script, at=tmp_path).stdout == code.replace("zq9-keyword", "MASKED") + "MASKED\n"
+
+
+def test_another_commit_is_built_with_the_env_files_that_git_ignores(tmp_path):
+    project = Project(tmp_path, "tiny_c", "", {})
+    (project.folder / ".env").write_text("TOKEN=zq9-of-file\n")
+    with copy_repository(Repository(root=project.folder, build="grep -q TOKEN .env")) as checkout:
+        with checkout.at(project.git("rev-parse", "HEAD").strip(), (), lambda: False):
+            assert (checkout.copy / ".env").is_file()
+        assert not (checkout.copy / ".env").exists()
 
 
 def test_metrics_and_the_output_of_a_build_are_masked(tmp_path):

@@ -17,7 +17,7 @@ from sunder.history.limits import short
     "assignment",
     """password=1 PGPASSWORD=postgres MYSQL_PWD=x db-pass=x requirepass=x api_token=abc authToken=abc TOKEN_2=abc
     AWS_SECRET_ACCESS_KEY=abc apikey=abc SECRET_KEY_BASE=9f8e7d6c5b STRIPE_KEY=sk_live_4eC39HqLy
-    RABBITMQ_ERLANG_COOKIE=x7Kq92mPz4 DB_PASSWORD_PROD=t0ps3cret secret=/Zk83+hf9aQ2""".split(),  # noqa: SIM905
+    RABBITMQ_ERLANG_COOKIE=x7Kq92mPz4 DB_PASSWORD_PROD=t0ps3cret secret=/Zk83+hf9aQ2 REDISCLI_AUTH=horse""".split(),  # noqa: SIM905
 )
 def test_these_are_secrets(assignment):
     assert secret_names.is_secret(*assignment.split("="))
@@ -28,6 +28,7 @@ def test_these_are_secrets(assignment):
     """keys=many key_count=12 tokens=256 num_tokens=16 token=256 initial_token=-9223372036854775808,3074457345618258602
     api_token=none password= auth=true auth=scram-sha-256 sort_key=created_at key=users bypass=cache compass=north
     PASSWORD_FILE=/run/secrets/db TOKEN_TTL=30s password_encryption=scram-sha-256 PWD=/home/me/db
+    fencing_token=monotonic_counter gc_pass=incremental2
     partition_key=customer_id_2024 secret_backend=vault-kv2-engine OLDPWD=/gone/Folder
     tls_key=/etc/certs/node1.key private_key=certs/node1.pem tokenizer=standard AWS_ACCESS_KEY_ID=minio1admin""".split(),  # noqa: SIM905
 )
@@ -49,6 +50,22 @@ def test_a_file_gives_its_secrets_and_nothing_else():
     )
     found = {value for _, value in secret_names.find_in_file(text)}
     assert found == {"one", "t w o", 'th"ree', "four", "five", "six", "sev@en", "sev%40en", "eight", "nine"}
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "me:%s@tcp(db:3306)/x",
+        "Authorization: Bearer %s",
+        'headers = {"Authorization": "Basic %s"}',
+        "user app on ~* >%s +@all",
+        "<db-password>%s</db-password>",
+    ],
+)
+def test_a_syntax_can_mark_a_password(text):
+    assert [*secret_names.find_in_variable("UPSTREAM", text % "zq1")] == [("password", "zq1")]
+    for reference in ("$TOKEN", "{self.token}"):
+        assert not [*secret_names.find_in_file(text % reference)]
 
 
 QUOTINGS = [
