@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,9 +20,8 @@ BLOCK_BYTES = 512
 """The size of the blocks that `st_blocks` counts. It is the same on every file system."""
 
 _SMALL_RUN = re.compile(r"[\w-]+-[0-9a-f]{6}")
-_TEMPORARY = re.compile(r"\..+-\d+")
-_SUFFIXES = {run_files.NODES: ".log", run_files.CLIENT: ".txt"}
-"""The only files that sunder writes into these folders of a run."""
+_TEMPORARY = re.compile(r"^\.(.+)-\d+$")
+"""Matches a file that a killed command was writing, and captures its name."""
 
 
 @dataclass
@@ -58,26 +57,35 @@ def read_tree(roots: Iterable[Path], depth_max: int | None) -> Tree:
 
 
 def find_own_file(run: Path) -> Path | None:
-    """Returns a file or link that the user has put into a run folder, or into its small run. Raises OSError."""
+    """Returns a file or link that the user has put into a run folder, or into its small run. Raises OSError.
+
+    The output of `sunder debug` counts as the user's.
+    """
     more = run_folder.list_more_files(run)
     for path in sorted(run.iterdir()):
+        name = _TEMPORARY.sub(r"\1", path.name)
         if path.is_symlink():
             return path
         # The earliest releases gave a small run no hash, but saved its conditions.
-        if path.is_dir() and (_SMALL_RUN.fullmatch(path.name) or (path / "conditions.json").is_file()):
-            if found := find_own_file(path):
-                return found
-        elif not (path.name in run_files.NAMES or path.name in more or _TEMPORARY.fullmatch(path.name)):
-            return path
-        elif suffix := _SUFFIXES.get(path.name):
-            if found := next((each for each in sorted(path.rglob("*")) if _is_foreign(each, suffix)), None):
-                return found
+        if path.is_dir() and (_SMALL_RUN.fullmatch(name) or (path / "conditions.json").is_file()):
+            found = find_own_file(path)
+        elif name in run_files.FILLED:
+            found = _find_added_file(path, {run / each for each in more if each.startswith(f"{name}/")})
+        else:
+            found = None if name in run_files.NAMES or name in more else path
+        if found:
+            return found
     return None
 
 
-def _is_foreign(path: Path, suffix: str) -> bool:
-    is_written = path.is_dir() or path.suffix == suffix or _TEMPORARY.fullmatch(path.name)
-    return path.is_symlink() or not is_written
+def _find_added_file(folder: Path, written: Collection[Path]) -> Path | None:
+    """A killed run, and one of an earlier release, have not listed what they have `written`. Only the endings tell."""
+    for path in sorted(folder.rglob("*")):
+        whole = path.with_name(_TEMPORARY.sub(r"\1", path.name))
+        is_written = whole in written if written else whole.name.endswith(run_files.FILLED[folder.name])
+        if path.is_symlink() or not (is_written or path.is_dir()):
+            return path
+    return None
 
 
 def measure_files(folder: Path) -> int:

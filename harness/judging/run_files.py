@@ -39,9 +39,12 @@ CLIENT = "client"
 """The folder with copies of the user's client, its plugins, its compose file and its small files for the nodes.
 Their names end with .txt, so that no program runs them by mistake."""
 
+FILLED = {NODES: ".log", CLIENT: ".txt", COLLECTED: ""}
+"""The folders that only the run itself writes into, each with the ending of its files."""
+
 NAMES = frozenset(
     {HISTORY, SCHEDULE, RESULTS, SETTINGS, ENVIRONMENT, REPORT, FAULTS, CAPTURE, CHANGES, UNUSUAL, NEEDS}
-    | {STACKS, WHY, LOG, DEBUG, KEPT, COLLECTED, NODES, CLIENT}
+    | {STACKS, WHY, LOG, KEPT, COLLECTED, NODES, CLIENT}
     | {"attempts", "attempts.jsonl", "bug.sunder", "clients.log", "metrics.jsonl", "test_bug.py"}
     | {"lockstep-trace.gz", "conditions.json"}
 )

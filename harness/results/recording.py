@@ -139,6 +139,11 @@ class Recording:
         for verdict in result.checks:
             more |= find_checker(verdict.checker).list_files(verdict)
         names = {Path(each).parts[0] for each in more} | {each.name for each in self.folder.glob("[!.]*")}
+        copies = (
+            file for each in run_files.FILLED for file in (self.folder / each).rglob("*") if file.is_file()
+        )
+        names |= {str(each.relative_to(self.folder)) for each in copies}
+        names |= {each for each in more if Path(each).parts[0] in run_files.FILLED}
         if names := names - run_files.NAMES:
             self.environment[run_folder.MORE_FILES] = sorted(names)
         self.conclude(result, more)

@@ -31,7 +31,8 @@ FAILURE = "failure"
 """The key in a run's environment for the failure that the run stands for. Campaigns and shrinking write it."""
 
 MORE_FILES = "more_files"
-"""The key in a run's environment for what it has written besides `run_files.NAMES`, such as the files of a checker."""
+"""The key in a run's environment for what it has written besides `run_files.NAMES`: the files of a checker, and
+those in the folders `run_files.FILLED`."""
 
 
 class SavedRun(msgspec.Struct, frozen=True):

@@ -19,7 +19,7 @@ from kept_folders import list_dead_links, measure, read_rows, restore_old_nights
 from tiny_projects import POWER_LOSSES, Project
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import config, evidence, log, render, retention
+from sunder.harness.campaign import config, evidence, log, render, retention, run_tree
 from sunder.harness.campaign.disk_budget import DiskBudget
 from sunder.harness.campaign.job import Job, name_run
 from sunder.harness.campaign.old_runs import close_entry
@@ -135,6 +135,20 @@ def test_the_files_and_links_of_the_user_stay_with_their_runs() -> None:
     assert "it has your notes.md" in said
     assert [each.is_dir() for each in (with_link, linked, moved, plain)] == [True, True, True, False]
     assert {each.read_text() for each in files} == {page}
+
+
+@pytest.mark.parametrize("name", ["nodes/gdb.log", "client/todo.txt", "debug/notes.txt", ".notes-2027"])
+def test_a_file_that_only_looks_like_one_of_sunder_is_the_user_s(name: str) -> None:
+    [run] = add_night([])
+    saved = read_run(run)
+    (run / "client").mkdir()
+    (run / "client/client.py.txt").touch()
+    Recording(run, saved.settings, saved.environment).save(saved.result, {"nodes/db.log": b""})
+    assert run_tree.find_own_file(run) is None
+    (run / name).parent.mkdir(exist_ok=True)
+    (run / name).touch()
+    printed(["prune", "--disk", "1KB", "--yes"])
+    assert (run / name).exists()
 
 
 def test_a_file_that_the_run_has_written_is_not_the_user_s() -> None:
