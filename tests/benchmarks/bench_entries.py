@@ -86,18 +86,28 @@ def judge(bug_set: BugSet, results: Path) -> Score:
     examples = {name: (results / each["report"]).parent for name, each in entries.items()}
     jobs = (each.parent for each in results.glob("*/2*/results.json"))
     shown = {run: failures for run in sorted({*jobs, *examples.values()}) if (failures := read_failures(run))}
-    causes = find_causes(bug_set, shown)
+    causes = find_causes(bug_set, {run: shown[run] for run in examples.values()})
 
     def explain(name: str) -> set[str]:
         of_run, others = causes[examples[name]], [each + "/" for each in entries[name]["also"]]
         own = [each for each in of_run if not any(other.startswith(each + "/") for other in others)]
         return set[str]().union(*(of_run[each] for each in own or of_run))
 
+    # Replays take most of the time. So the other runs are examined only for the bugs that are still missing.
+    for bug in bug_set.bugs:
+        rest = () if bug in list_triggered(causes) else sorted(shown.keys() - causes.keys())
+        for run, alone in bug_set.replay(rest, {bug}).items():
+            if alone & shown[run] and bug not in list_triggered(causes):
+                causes |= find_causes(bug_set, {run: shown[run]})
+    return Score(bug_set.side.digest, list_triggered(causes), {name: explain(name) for name in entries})
+
+
+def list_triggered(causes: dict[Path, Causes]) -> set[str]:
     triggered = set[str]()
     for bugs in sorted((bugs for of_run in causes.values() for bugs in of_run.values()), key=len):
         if bugs.isdisjoint(triggered):  # a failure that needs several bugs at once counts as one
             triggered.update(sorted(bugs)[:1])
-    return Score(bug_set.side.digest, triggered, {name: explain(name) for name in entries})
+    return triggered
 
 
 def find_causes(bug_set: BugSet, shown: dict[Path, Failures]) -> dict[Path, Causes]:
