@@ -61,7 +61,7 @@ What is worse (figures.py, regressions.py, regression_commits.py)
     Convergence times, outages, stale reads, siblings and hints are compared with those of the same configurations in recent
     campaigns. A rise is measured again on earlier commits, and becomes a *regression*: an entry that stays open until the
     figure recovers or the user accepts it. The headline also reports a new reason for unknown jobs. Neither changes the
-    verdict: only a declared limit does.
+    verdict: only a declared limit does. But if a commit has raised the anomalies of a muted failure, its mute ends.
 
 The self-test (self_test.py, catches.py)
     Once each configuration has had a job, up to a twentieth of a system's time goes to repeating jobs that have passed, now

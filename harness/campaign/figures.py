@@ -17,7 +17,8 @@ from sunder.harness.results.figures import format_share
 
 CONVERGENCE, OUTAGE = "convergence", "the outage after "
 STALE_READS, SIBLINGS, HINTS = "stale reads", "siblings", "hint queue"
-"""The names of the measures, as the log has them. The name of an outage ends with its type of fault."""
+ANOMALIES = "anomalies of "
+"""The names of the measures, as the log has them. A type of fault follows OUTAGE, and a symptom follows ANOMALIES."""
 
 
 class Measure(NamedTuple):
@@ -55,9 +56,11 @@ _MEASURES = {
 def find_measure(name: str) -> Measure:
     if name in _MEASURES:
         return _MEASURES[name]
-    fault = name.removeprefix(OUTAGE)
-    sentence = name.replace("{", "{{").replace("}", "}}") + " takes {} on average"
-    return Measure(f"longer outage after {fault}", sentence, format_seconds, 0.1, 0.1, has_steps=True)
+    literal = name.replace("{", "{{").replace("}", "}}")
+    if name.startswith(ANOMALIES):
+        return Measure(f"more {name}", f"a failed job has {{}} {literal} on average", _format_count, 1, 1)
+    title = f"longer outage after {name.removeprefix(OUTAGE)}"
+    return Measure(title, literal + " takes {} on average", format_seconds, 0.1, 0.1, has_steps=True)
 
 
 def measure_job(job: Outcome) -> dict[str, float]:
@@ -74,6 +77,7 @@ def measure_job(job: Outcome) -> dict[str, float]:
         SIBLINGS: job.siblings.most if job.siblings and job.siblings.most else None,
         HINTS: job.hints_max,
         **{OUTAGE + fault: seconds for fault, seconds in job.outages.items()},
+        **{ANOMALIES + symptom: number for symptom, number in job.anomalies.items()},
     }
     return {name: value for name, value in values.items() if value is not None}
 

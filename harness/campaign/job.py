@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import time
 import traceback
+from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.figures.counts import Figures
 from sunder.checkers.health import errors
+from sunder.checkers.kinds import Category
 from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
@@ -159,6 +161,7 @@ class Job(Task, frozen=True, kw_only=True):
             result.reason,
             failures=tuple(failures),
             related=_relate(s.system, result),
+            anomalies=_count_anomalies(s.system, result),
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
             blamed=_list_blamed(s.system, result),
@@ -253,6 +256,14 @@ def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:
 
 def _relate(system: str, result: Result) -> tuple[tuple[str, ...], ...]:
     return groups if len(groups := relate(system, result.anomalies)) > 1 else ()
+
+
+def _count_anomalies(system: str, result: Result) -> dict[str, int]:
+    counts = Counter[str]()
+    for anomaly, times in (each for verdict in result.checks if verdict.fails for each in verdict.by_kind()):
+        if (failure := Failure.of(system, anomaly)).family is Category.WRONG_ANSWER:
+            counts[failure.symptom] += times
+    return dict(counts)
 
 
 def _list_last_words(result: Result) -> tuple[str, ...]:

@@ -5,31 +5,44 @@ others as its *parts*. Merging changes only what people read: a campaign still s
 part that turns out to have another cause becomes an entry again, and no mute or fix ever covers it unseen.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from sunder.harness.campaign.entries import Entry, Part, Run
 from sunder.harness.campaign.records import Sighting
+from sunder.harness.judging.failure import Failure
 from sunder.nemeses.harm import Harm
 
 RELATED_SHARE_MIN = 3 / 4
 """Two frequent bugs sometimes hit the same key by chance. So two failures must be related in this share of their common runs."""
+
+WORD_VALUES_MIN = 3
+"""If the errors at one place differ only in one word, and it has this many values, that word is data."""
+
+Template = tuple[object, ...]
 
 
 def merge(entries: Sequence[Entry]) -> list[Entry]:
     """Returns the merged entries, in the order of their first parts."""
     merged = dict[str, Entry]()
     hosts = dict[str, str]()
+    counts = Counter(
+        each
+        for failure in {each.failure.symptom: each.failure for each in entries}.values()
+        for each in _list_templates(failure)
+    )
+    templates = {each for each, values in counts.items() if values >= WORD_VALUES_MIN}
     for entry in sorted(entries, key=lambda each: (each.failure.severity, not _needs_damage(each))):
-        reasons = ((host, _find_reason(host, entry)) for host in merged.values())
+        reasons = ((host, _find_reason(host, entry, templates)) for host in merged.values())
         host, why = next((each for each in reasons if each[1]), (entry, ""))
         merged[host.id] = _add(host, Part(entry, why)) if why else entry
         hosts[entry.id] = host.id
     return [merged[name] for name in dict.fromkeys(hosts[each.id] for each in entries)]
 
 
-def _find_reason(host: Entry, other: Entry) -> str:
+def _find_reason(host: Entry, other: Entry, templates: set[Template]) -> str:
     """Says why `other` belongs to `host`. Returns "" if it does not."""
     if not host.is_failure or _get_state(host) != _get_state(other):
         return ""
@@ -38,6 +51,9 @@ def _find_reason(host: Entry, other: Entry) -> str:
     commits = {each.commit for each in (host, *(part.entry for part in host.parts)) if each.commit}
     if commits and other.commit:
         return "the same commit has caused both" if commits == {other.commit} else ""
+    is_alike = templates & _list_templates(host.failure) & _list_templates(other.failure)
+    if is_alike and not other.example.innocent_commits and host.failure.error != other.failure.error:
+        return "it is raised at the same place, and only one word of its error differs"
     if _follows_same_damage(host, other):
         return "both come after damage to a node's files, which can cause any error"
     if _is_told_apart(host, other):
@@ -48,6 +64,12 @@ def _find_reason(host: Entry, other: Entry) -> str:
     if all(isinstance(run.job, Sighting) and run.job.source in jobs for run in other.all_runs):
         return "it appeared only while the runs of this entry were shrunk or repeated"
     return ""
+
+
+def _list_templates(failure: Failure) -> set[Template]:
+    """Returns the place of an alarm with its error, once without each word. The first word is often the error's type."""
+    words, place = failure.error.split(), (failure.system, failure.kind, failure.origin)
+    return {(*place, *words[:at], None, *words[at + 1 :]) for at in range(1, len(words))}
 
 
 def _get_state(entry: Entry) -> tuple[object, ...]:

@@ -110,6 +110,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """Why it is invalid, unknown or an error, each with its message. The worst comes first."""
     related: tuple[tuple[str, ...], ...] = ()
     """Its symptoms that concern data, in groups that probably have one cause. Empty if they form one group."""
+    anomalies: dict[str, int] = {}
+    """The number of its anomalies for each symptom that concerns data."""
     run: str = ""
     is_gone: bool = False
     """Whether its run folder has been deleted or lost. The log sets it."""

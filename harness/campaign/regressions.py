@@ -7,6 +7,8 @@ Finding one
     there, it is a *regression*. If they do not, it is dropped: chance, the machine or the settings have caused it.
     Without such an answer, only a clear rise with unchanged settings is a regression. In real time, it must also last for
     three campaigns, because the machine may have been busy. A clean checkout of the baseline's only commit has none.
+    The anomalies of a failure count only if it is muted, because a second bug may hide behind its symptom. Their number
+    also depends on how early a job ends, so only an earlier commit can confirm their rise.
 
 Following it
     Each campaign's report hands the open regressions to the next. The baseline of a regression never changes. Its first
@@ -18,7 +20,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, cached_property
 from hashlib import sha256
@@ -26,7 +28,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from sunder.harness.campaign.figures import OUTAGE, find_measure, measure_job
+from sunder.harness.campaign.figures import ANOMALIES, OUTAGE, find_measure, measure_job
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import Comparison, Outcome, Regression, Spread, Started, Totals
 from sunder.harness.campaign.significance import Change, chance_of_order, compare_groups, pool
@@ -88,8 +90,12 @@ def follow(
     jobs: Sequence[Outcome],
     comparisons: Sequence[Comparison],
     notes: Mapping[str, Note],
+    muted: Collection[str],
 ) -> Findings:
-    """Returns the regressions of a campaign with these jobs and comparisons. `earlier` has the oldest campaign first."""
+    """Returns the regressions of a campaign with these jobs and comparisons.
+
+    `earlier` has the oldest campaign first. `muted` has the symptoms of the muted and known entries.
+    """
     compared = {each.regression: each for each in comparisons}
     carried = [each for each in earlier[-1].regressions if each.is_open] if earlier else []
     listed = [_update(each, earlier, now) for each in carried]
@@ -99,7 +105,8 @@ def follow(
         for measure in (each for each in totals.spreads if (system, each) not in recovering):
             comparison = compared.get(_make_id(system, measure, now.started))
             is_confirmed = comparison and comparison.is_confirmed
-            if is_confirmed is False:
+            is_listed = measure.startswith(ANOMALIES) and measure.removeprefix(ANOMALIES) not in muted
+            if is_confirmed is False or is_listed:
                 continue
             if found := _find(_Series(system, measure), earlier, now, is_confirmed=bool(is_confirmed)):
                 (listed if found.is_clear or is_confirmed else suspicions).append(found.regression)
@@ -231,7 +238,8 @@ def _find(series: _Series, earlier: Sequence[Measured], now: Measured, *, is_con
             rise=change.rise,
             measured_in=started.campaign,
         )
-        is_clear = is_strict and _test_rise(series, trusted, now, CLEAR_FACTOR) <= CLEAR_RISK
+        may_be_clear = is_strict and not series.measure.startswith(ANOMALIES)
+        is_clear = may_be_clear and _test_rise(series, trusted, now, CLEAR_FACTOR) <= CLEAR_RISK
         found.append(_Rise(is_clear, chance, regression))
     return min(found, key=lambda each: (not each.is_clear, each.chance), default=None)
 

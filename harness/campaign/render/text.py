@@ -150,8 +150,10 @@ def rest(s: Summary) -> str:
             "a symptom that is known, muted or in the base" if s.started.base else "a known or muted symptom"
         )
         parts.append(f"a new bug may hide in {count(hidden, 'failed run')} with {old}")
+    present = {title(each) for each in s.entries if each.is_present}
+    unseen = (each.id if title(each) in present else title(each) for each in s.entries if not each.is_present)
     lists = {
-        "not seen in this campaign": [*{title(each): None for each in s.entries if not each.is_present}],
+        "not seen in this campaign": [*dict.fromkeys(unseen)],
         "not tested": [f"{system} ({why.rstrip('.')})" for system, why in s.started.untested.items()],
         "skipped": [f"{name} ({shorten(why)})" for name, why in s.started.skipped.items()],
         "workloads left out": s.started.omitted,
@@ -225,6 +227,8 @@ def _explain_limit(entry: Entry) -> str:
     """Says why a decision does not cover an entry."""
     if entry.note.closed and not entry.is_closed:
         return "but it has come back"
+    if entry.regression:
+        return f"but a later commit has made it worse ({entry.regression})"
     if entry.has_outgrown_note:
         then, now = entry.note.rate, entry.rate
         return f"but for {then.matched:,} of {count(then.times, 'job')}, and now it is in {now.matched:,} of {now.times:,}"
@@ -240,6 +244,8 @@ def explain(entry: Entry, s: Summary) -> Iterator[str]:
         yield f"Needs {cut(printable(said), TEXT_MAX)}."
     if commits := [f"commit {each}" for each in entry.example.innocent_commits]:
         yield f"Its run also fails without {join_items(commits, NAMED_MAX)}, so it shows another bug."
+    if any(each.still_fails is None for run in entry.runs for each in run.reverts):
+        yield "Its commit can no longer be reverted and built, so a second bug with this symptom may share the entry."
     if entry.verdict is Valid.HARNESS_ERROR:
         errors = [run.job for run in entry.runs]
         causes = workarounds.find_settings_behind(errors, s.jobs) or {each.configuration for each in errors}

@@ -73,6 +73,7 @@ def bugs(
     entries = {each.id: each for each in summary.unmerged} if summary else {}
     parts = {each.id: [part.entry.id for part in each.parts] for each in summary.entries} if summary else {}
     names = tuple(dict.fromkeys(each for name in names for each in (name, *parts.get(name, ()))))
+    names += tuple(each.regression for each in entries.values() if each.id in names and each.regression)
     accepted = {each.failure.symptom for each in entries.values() if each.id in names or each.is_accepted}
     listed = [*entries, *(each.id for each in (summary.regressions if summary else ()))]
     if not names:

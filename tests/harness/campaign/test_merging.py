@@ -142,6 +142,24 @@ def test_errors_after_damaged_files_are_one_entry(
     assert sorted("".join(sorted(each)) for each in sort(log)) == entries
 
 
+@pytest.mark.parametrize(
+    ("errors", "entries"),
+    [
+        ("f:no-table-users f:no-table-carts f:no-table-items", ["abc"]),
+        ("f:no-table-users f:no-table-carts f:no-table-items f:no-such-member", ["abc", "d"]),
+        ("f:no-member f:no-leader", ["a", "b"]),
+        ("f:KeyError f:ValueError f:OSError", ["a", "b", "c"]),
+        ("f:no-table-users f:no-table-carts g:no-table-items", ["a", "b", "c"]),
+    ],
+)
+def test_an_error_with_a_word_that_varies_is_one_entry(errors: str, entries: list[str]) -> None:
+    pairs = (each.replace("-", " ").split(":") for each in errors.split())
+    failures = (make_failure("dynamo", "logs", "panic", origin, error=error) for origin, error in pairs)
+    assert (
+        sorted("".join(sorted(each)) for each in sort([*map(red, "abcd", failures, strict=False)])) == entries
+    )
+
+
 def test_an_entry_says_why_it_includes_another() -> None:
     [entry] = (summary := summarize([BOTH, ALONE])).entries
     assert text.list_also(entry, summary) == [
@@ -198,6 +216,12 @@ def test_a_run_that_fails_without_the_guilty_commit_is_another_bug() -> None:
     assert sort(log) == ["ac", "b"]
     log += [blame("b", LOST, SECOND), red("d"), revert("d", FIRST), revert("d", FIRST, SECOND)]
     assert [each.id for each in summarize(log).entries] == ["lost", "lost+not-1a2b", "lost+not-1a2b+not-3c4d"]
+
+
+def test_an_entry_says_if_its_commit_can_no_longer_be_reverted() -> None:
+    for still_fails, is_said in {None: True, False: False}.items():
+        summary = summarize([*TRACED, revert("b", FIRST, still_fails=still_fails)])
+        assert ("can no longer be reverted" in text.describe(summary.entries[0], summary)) == is_said
 
 
 def test_a_small_run_that_has_kept_only_the_known_bug_does_not_stand_for_the_other() -> None:
@@ -361,3 +385,21 @@ def test_a_decision_about_an_entry_applies_to_its_parts(tmp_path: Path) -> None:
     assert listed.count("  (symptom)") == 1 and f"For {STALE.symptom}: sunder run --seed 1" in listed
     CliRunner().invoke(bugs, [str(tmp_path), "lost", "--mute"])
     assert {name for name, note in notes_file.read(file).items() if note.muted} == {"lost", STALE.symptom}
+
+
+@pytest.mark.nightly
+def test_a_commit_that_makes_a_muted_bug_worse_is_red_until_it_is_muted_again(tmp_path: Path) -> None:
+    night = CALM | {
+        "seeds": 4,
+        "shrink": "1s",
+        "budget": "5m",
+        "defaults": {"keys": 40, "time": "1s", "rate": 200},
+    }
+    project = Project(tmp_path, "tiny_c", "-DFORGETS=20", night)
+    project.campaign(code=1)
+    [bug] = project.entries
+    project.sunder("bugs", bug["id"], "--mute", code=0)
+    guilty = project.commit("Forget more", "-DFORGETS=2")
+    assert guilty in project.campaign(code=1).said
+    project.sunder("bugs", bug["id"], "--mute", code=0)
+    project.campaign(code=2)

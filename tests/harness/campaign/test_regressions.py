@@ -154,6 +154,34 @@ def test_a_log_of_204e5984b_is_a_baseline(tmp_path):
     assert (list_worse(0.5), list_worse(5)) == ([], ["convergence takes 5 s on average, up from 470 ms"])
 
 
+def fail(number):
+    return [green(), *(red(f"{n}", anomalies={"lost": number + n % 2}) for n in range(9))]
+
+
+@pytest.mark.parametrize(
+    ("after", "answer", "verdict"),
+    [(6, True, "valid"), (20, None, "valid"), (20, False, "valid"), (20, True, "invalid")],
+)
+def test_a_mute_ends_if_a_commit_has_made_its_failure_worse(after, answer, verdict):
+    nights = Nights(builds_commits=True)
+    first = nights.run(fail(6))
+    nights.notes["lost"] = replace(first.entries[0].make_note(first.started), muted=True)
+    s = nights.run(fail(after), answer={"is_confirmed": answer, "commit": GUILTY})
+    assert s.verdict == verdict
+    if verdict == "invalid":
+        [worse] = s.regressions
+        assert "has 20.4 anomalies of lost on average, up from 6.4, since commit 1a2b3c4" in text.state(s)
+        assert f"muted, but a later commit has made it worse ({worse.id})" in text.text(s)
+        assert nights.run(fail(after)).verdict == "invalid"
+        nights.notes[worse.id] = Note(muted=True)
+        assert [nights.run(fail(after)).verdict for _ in range(2)] == ["valid", "valid"]
+
+
+def test_a_failure_that_is_red_anyway_gets_no_second_entry():
+    nights = Nights(builds_commits=True)
+    assert [nights.run(fail(each), answer={"is_confirmed": True}).regressions for each in (6, 20)] == [[], []]
+
+
 # False alarms
 
 

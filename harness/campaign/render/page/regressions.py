@@ -19,7 +19,7 @@ from sunder.harness.results.report.parts import (
 
 LINES_SHOWN = 5
 
-LEAD = "Each stays open until its figure recovers, or until you accept it. None fails the campaign."
+LEAD = "Each stays open until its figure recovers, or until you accept it. It fails the campaign only if it is about a muted failure."
 
 
 def render(s: Summary) -> Markup:
