@@ -93,13 +93,10 @@ def judge(bug_set: BugSet, results: Path) -> Score:
         own = [each for each in of_run if not any(other.startswith(each + "/") for other in others)]
         return set[str]().union(*(of_run[each] for each in own or of_run))
 
-    # Replays take most of the time. So the other runs are examined only for the bugs that are still missing.
-    for bug in bug_set.bugs:
-        rest = () if bug in list_triggered(causes) else sorted(shown.keys() - causes.keys())
-        for run, alone in bug_set.replay(rest, {bug}).items():
-            if alone & shown[run] and bug not in list_triggered(causes):
-                causes |= find_causes(bug_set, {run: shown[run]})
-    return Score(bug_set.side.digest, list_triggered(causes), {name: explain(name) for name in entries})
+    triggered, others = list_triggered(causes), sorted(shown.keys() - causes.keys())
+    for bug in {*bug_set.bugs} - triggered:
+        triggered.update([bug] if any(is_cause(bug_set, bug, run, shown[run]) for run in others) else [])
+    return Score(bug_set.side.digest, triggered, {name: explain(name) for name in entries})
 
 
 def list_triggered(causes: dict[Path, Causes]) -> set[str]:
@@ -110,15 +107,30 @@ def list_triggered(causes: dict[Path, Causes]) -> set[str]:
     return triggered
 
 
+def is_cause(bug_set: BugSet, bug: str, run: Path, failures: Failures) -> bool:
+    """Whether a failure of a run needs this bug, and no other. That takes at most two replays, instead of eight."""
+    if (known := locate_causes(bug_set, run)).exists():
+        return bug in list_triggered({run: msgspec.json.decode(known.read_bytes(), type=Causes)})
+    if not (file := known.with_suffix(f".{bug}")).exists():
+        alone = failures & bug_set.replay([run], {bug})[run]
+        needs_it = alone and alone - bug_set.replay([run], {*bug_set.bugs} - {bug})[run]
+        file.write_text(json.dumps(bool(needs_it)))
+    return json.loads(file.read_text())
+
+
 def find_causes(bug_set: BugSet, shown: dict[Path, Failures]) -> dict[Path, Causes]:
-    """Keeps the causes of each run for the other sides, whose jobs mostly have the same witnesses."""
-    (folder := bug_set.side.folder.parent / "causes" / bug_set.folder.name).mkdir(parents=True, exist_ok=True)
-    files = {run: folder / hash_witnesses(run) for run in shown}
+    files = {run: locate_causes(bug_set, run) for run in shown}
     for run, causes in bug_set.find_causes(
         {run: shown[run] for run in shown if not files[run].exists()}
     ).items():
         files[run].write_bytes(msgspec.json.encode(causes))
     return {run: msgspec.json.decode(file.read_bytes(), type=Causes) for run, file in files.items()}
+
+
+def locate_causes(bug_set: BugSet, run: Path) -> Path:
+    """Returns the file that keeps the causes of a run for the other sides, whose jobs mostly have the same witnesses."""
+    (folder := bug_set.side.folder.parent / "causes" / bug_set.folder.name).mkdir(parents=True, exist_ok=True)
+    return folder / hash_witnesses(run)
 
 
 def describe(scores: Sequence[Score]) -> str:
