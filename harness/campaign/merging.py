@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.entries import Entry, Part, Run
 from sunder.harness.campaign.records import Sighting
-from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.failure import Failure, Same
 from sunder.nemeses.harm import Harm
 
 RELATED_SHARE_MIN = 3 / 4
@@ -34,7 +34,9 @@ def merge(entries: Sequence[Entry]) -> list[Entry]:
         for each in _list_templates(failure)
     )
     templates = {each for each, values in counts.items() if values >= WORD_VALUES_MIN}
-    for entry in sorted(entries, key=lambda each: (each.failure.severity, not _needs_damage(each))):
+    for entry in sorted(
+        entries, key=lambda each: (each.failure.severity, not _needs_damage(each), not each.needs)
+    ):
         reasons = ((host, _find_reason(host, entry, templates)) for host in merged.values())
         host, why = next((each for each in reasons if each[1]), (entry, ""))
         merged[host.id] = _add(host, Part(entry, why)) if why else entry
@@ -56,6 +58,10 @@ def _find_reason(host: Entry, other: Entry, templates: set[Template]) -> str:
         return "it is raised at the same place, and only one word of its error differs"
     if _follows_same_damage(host, other):
         return "both come after damage to a node's files, which can cause any error"
+    if _lacks_only_settings(host, other):
+        return "its runs have the same symptom and faults, and only other settings"
+    if _shrinks_to(host, other):
+        return "its shrunk runs still show both failures"
     if _is_told_apart(host, other):
         return ""
     if _comes_with(host, other):
@@ -97,6 +103,29 @@ def _follows_same_damage(host: Entry, other: Entry) -> bool:
     if other.needs is not None:
         return _needs_damage(other)
     return all(Harm.DAMAGED in run.job.conditions.possible_effects for run in other.all_runs)
+
+
+def _lacks_only_settings(host: Entry, other: Entry) -> bool:
+    """Whether the runs of a symptom would join a bug but for its settings, which often only make a timing likelier."""
+    if host.needs is None or other.needs is not None or _is_own_bug(host, other):
+        return False
+    faults = replace(host.needs, tuning={})
+    is_alike = host.failure.matches(other.failure, Same.BUG) and not host.example.innocent_commits
+    return is_alike and all(run.job.conditions.allow(faults) for run in other.all_runs)
+
+
+def _shrinks_to(host: Entry, other: Entry) -> bool:
+    """Whether all shrunk runs of `other` have kept the failure of `host`. Shrinking removes what another bug needs."""
+    failure = host.failure
+    if other.failure.origin or other.failure.checker == failure.checker or _is_own_bug(host, other):
+        return False
+    kept = [
+        run.small.passes.get(failure.checker) is False
+        and failure.is_among(dict(run.job.failures), Same.SYMPTOM)
+        for run in other.all_runs
+        if run.small and run.small.needs
+    ]
+    return bool(kept) and all(kept)
 
 
 def _is_own_bug(host: Entry, other: Entry) -> bool:

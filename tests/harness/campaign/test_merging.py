@@ -160,6 +160,23 @@ def test_an_error_with_a_word_that_varies_is_one_entry(errors: str, entries: lis
     )
 
 
+@pytest.mark.parametrize(("faults", "entries"), [("wipe", ["ab"]), ("kill", ["a", "b"])])
+def test_a_symptom_that_lacks_only_the_settings_of_a_bug_is_its_part(faults: str, entries: list[str]) -> None:
+    needs = having("wipe", tuning={"batch": "1"})
+    assert (
+        sort([red("b", conditions=having(faults)), red("a", conditions=needs), small("a", needs)]) == entries
+    )
+
+
+@pytest.mark.parametrize(("has_passed", "entries"), [(False, ["a"]), (True, ["a", "a"])])
+def test_an_outage_that_shrinking_cannot_part_from_a_loss_is_its_part(
+    has_passed: bool, entries: list[str]
+) -> None:
+    outage = make_failure("dynamo", "availability", "unavailable-after-heal")
+    shrunk = small("a", having("kill"), outage, passes={LOST.checker: has_passed})
+    assert sort([red("a", LOST, outage), shrunk]) == entries
+
+
 def test_an_entry_says_why_it_includes_another() -> None:
     [entry] = (summary := summarize([BOTH, ALONE])).entries
     assert text.list_also(entry, summary) == [
