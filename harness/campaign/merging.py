@@ -134,9 +134,11 @@ def _is_own_bug(host: Entry, other: Entry) -> bool:
 
 
 def _is_told_apart(host: Entry, other: Entry) -> bool:
-    """Whether anything suggests two bugs. Each alarm names its own cause."""
+    """Whether anything suggests two bugs. Each alarm names its own cause, and a shrunk run may lack the worse failure."""
+    shrunk = (run.small for run in other.all_runs if run.small and run.small.needs)
     return bool(
         _is_own_bug(host, other)
+        or any(each.passes.get(host.failure.checker) for each in shrunk)
         or (host.needs is not None and other.needs is not None)
         or other.failure.family != host.failure.family
         or other.failure.symptom == host.failure.symptom

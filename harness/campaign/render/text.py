@@ -228,7 +228,7 @@ def _explain_limit(entry: Entry) -> str:
     if entry.note.closed and not entry.is_closed:
         return "but it has come back"
     if entry.regression:
-        return f"but a later commit has made it worse ({entry.regression})"
+        return "but a later commit has made it worse"
     if entry.has_outgrown_note:
         then, now = entry.note.rate, entry.rate
         return f"but for {then.matched:,} of {count(then.times, 'job')}, and now it is in {now.matched:,} of {now.times:,}"

@@ -110,6 +110,7 @@ def test_failures_of_one_run_are_related_if_they_share_a_key(anomalies: str, gro
         ([red("a", LOST, PANIC), red("b", PANIC)], ["a", "ab"]),
         ([BOTH, ALONE, small("a", having("kill")), small("b", having("pause"), STALE)], ["ab"]),
         ([BOTH, ALONE, small("a", having("wipe")), small("b", having("clock"), STALE)], ["a", "b"]),
+        ([BOTH, ALONE, small("b", having("pause"), STALE, passes={LOST.checker: True})], ["b", "a"]),
         ([BOTH, ALONE, blame("a", LOST, FIRST), blame("b", STALE, SECOND)], ["a", "b"]),
         ([red("a"), red("b", PANIC), blame("a", LOST, FIRST), blame("b", PANIC, FIRST)], ["ab"]),
         ([red("a"), sight("a", STALE)], ["as"]),

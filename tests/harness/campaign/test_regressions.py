@@ -171,7 +171,7 @@ def test_a_mute_ends_if_a_commit_has_made_its_failure_worse(after, answer, verdi
     if verdict == "invalid":
         [worse] = s.regressions
         assert "has 20.4 anomalies of lost on average, up from 6.4, since commit 1a2b3c4" in text.state(s)
-        assert f"muted, but a later commit has made it worse ({worse.id})" in text.text(s)
+        assert "muted, but a later commit has made it worse" in text.text(s)
         assert nights.run(fail(after)).verdict == "invalid"
         nights.notes[worse.id] = Note(muted=True)
         assert [nights.run(fail(after)).verdict for _ in range(2)] == ["valid", "valid"]
