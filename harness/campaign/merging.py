@@ -28,20 +28,17 @@ def merge(entries: Sequence[Entry]) -> list[Entry]:
     """Returns the merged entries, in the order of their first parts."""
     merged = dict[str, Entry]()
     hosts = dict[str, str]()
-    counts = Counter(
-        each
-        for failure in {each.failure.symptom: each.failure for each in entries}.values()
-        for each in _list_templates(failure)
-    )
-    templates = {each for each, values in counts.items() if values >= WORD_VALUES_MIN}
-    for entry in sorted(
-        entries, key=lambda each: (each.failure.severity, not _needs_damage(each), not each.needs)
-    ):
+    templates = _find_varying_errors(entries)
+    for entry in sorted(entries, key=_rank_host):
         reasons = ((host, _find_reason(host, entry, templates)) for host in merged.values())
         host, why = next((each for each in reasons if each[1]), (entry, ""))
         merged[host.id] = _add(host, Part(entry, why)) if why else entry
         hosts[entry.id] = host.id
     return [merged[name] for name in dict.fromkeys(hosts[each.id] for each in entries)]
+
+
+def _rank_host(entry: Entry) -> tuple[object, ...]:
+    return entry.failure.severity, not _needs_damage(entry), entry.needs is None
 
 
 def _find_reason(host: Entry, other: Entry, templates: set[Template]) -> str:
@@ -70,6 +67,12 @@ def _find_reason(host: Entry, other: Entry, templates: set[Template]) -> str:
     if all(isinstance(run.job, Sighting) and run.job.source in jobs for run in other.all_runs):
         return "it appeared only while the runs of this entry were shrunk or repeated"
     return ""
+
+
+def _find_varying_errors(entries: Iterable[Entry]) -> set[Template]:
+    failures = {each.failure.symptom: each.failure for each in entries}.values()
+    counts = Counter(each for failure in failures for each in _list_templates(failure))
+    return {each for each, values in counts.items() if values >= WORD_VALUES_MIN}
 
 
 def _list_templates(failure: Failure) -> set[Template]:

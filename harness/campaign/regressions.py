@@ -105,8 +105,8 @@ def follow(
         for measure in (each for each in totals.spreads if (system, each) not in recovering):
             comparison = compared.get(_make_id(system, measure, now.started))
             is_confirmed = comparison and comparison.is_confirmed
-            is_listed = measure.startswith(ANOMALIES) and measure.removeprefix(ANOMALIES) not in muted
-            if is_confirmed is False or is_listed:
+            is_red_anyway = measure.startswith(ANOMALIES) and measure.removeprefix(ANOMALIES) not in muted
+            if is_confirmed is False or is_red_anyway:
                 continue
             if found := _find(_Series(system, measure), earlier, now, is_confirmed=bool(is_confirmed)):
                 (listed if found.is_clear or is_confirmed else suspicions).append(found.regression)

@@ -255,12 +255,8 @@ class Checkout:
     def _list_missing_env_files(self) -> list[str]:
         """Returns the files such as `.env` beside the build command that the commit lacks. Git usually ignores them."""
         root = self.repository.root
-        files = (
-            filter(is_env_file, (root / self.repository.folder).glob("*.env*"))
-            if self.repository.build
-            else ()
-        )
-        names = (str(each.relative_to(root)) for each in files if each.is_file())
+        files = (root / self.repository.folder).glob("*.env*") if self.repository.build else ()
+        names = (str(each.relative_to(root)) for each in files if is_env_file(each) and each.is_file())
         return [name for name in names if not (self.copy / name).exists()]
 
     def hash_code(self, commit: str, without: Sequence[str]) -> str:
