@@ -1,5 +1,5 @@
 # A copy of the checkout, and what .ci/run and .ci/night expect on their machine. They install the rest.
-FROM python:3.15-bookworm
+FROM python:3.14-bookworm
 COPY --from=golang:1.27-bookworm /usr/local/go /usr/local/go
 COPY --from=node:26-bookworm /usr/local /usr/local
 COPY --from=mambaorg/micromamba:2 /bin/micromamba /usr/local/bin/

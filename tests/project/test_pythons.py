@@ -25,7 +25,7 @@ def test_the_first_commands_work(tmp_path: Path) -> None:
     def sunder(words: str, code: int = exits.VALID) -> str:
         return call("python", "-m", "sunder", *words.split(), code=code)
 
-    call("micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", "python>=3.15", "pip")
+    call("micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", "python>=3.14", "pip")
     call("python", "-m", "pip", "install", "--no-compile", "-e", ROOT)
     sunder("run --seed 1 --time 8s")
     assert "Lost copy" in sunder("run --plant hint-pop-first --seed 1", exits.INVALID)

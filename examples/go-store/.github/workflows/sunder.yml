@@ -17,7 +17,7 @@ jobs:
       - uses: actions/setup-go@v5
         with: {go-version-file: go.mod}
       - uses: actions/setup-python@v5
-        with: {python-version: "3.15"}
+        with: {python-version: "3.14"}
       - run: pip install .github/sunder_db-*.whl   # add the packages that your client needs
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0   # for lockstep
 
