@@ -24,9 +24,10 @@ _ORDINARY = re.compile(
     r"|(?:partition|sort|routing|shard|range|row|cache|foreign)_key$"
 )
 _TERM = re.compile(
-    r"(?:fencing|initial|ring|start|end|page|paging|resume|continuation)_token$|(?:gc|compaction|merge|repair|scan)_pass$"
+    r"(?:\b|_)(?:(?:fencing|initial|ring|start|end|page|paging|resume|continuation)_token"
+    r"|(?:gc|compaction|merge|repair|scan)_pass)$"
 )
-"""Matches the terms of databases that end like a credential."""
+"""Matches the terms of databases that end like a credential. Their value is a secret only if it looks random."""
 
 _NO_VALUE = re.compile(r"(?i)|none|null|nil|true|false|yes|no|on|off|(?:en|dis)abled|[$<{\[|>&*].{0,1}")
 _NUMBERS = re.compile(r"[-+]?\d[-+\d.,]*")
@@ -87,10 +88,10 @@ def is_secret(name: str, value: str) -> bool:
     (False, False, False)
     """
     words = _split_words(name)
-    is_credential = _is_password(name) or (_CREDENTIAL.search(words) and not _NUMBERS.fullmatch(value))
-    is_likely = _DOUBTFUL.search(words) and not _ORDINARY.search(words)
-    looks_random = _RANDOM.fullmatch(value) and not _NUMBERS.fullmatch(value)
-    if _TERM.search(words) or not (is_credential or (is_likely and looks_random)):
+    is_term, is_number = _TERM.search(words), _NUMBERS.fullmatch(value)
+    is_credential = _is_password(name) or (_CREDENTIAL.search(words) and not (is_term or is_number))
+    is_likely = is_term or (_DOUBTFUL.search(words) and not _ORDINARY.search(words))
+    if not (is_credential or (is_likely and _RANDOM.fullmatch(value) and not is_number)):
         return False
     is_path = _PATH.fullmatch(value) or (value.startswith("/") and os.path.exists(value))
     return has_value(value) and not is_path

@@ -17,7 +17,8 @@ from sunder.history.limits import short
     "assignment",
     """password=1 PGPASSWORD=postgres MYSQL_PWD=x db-pass=x requirepass=x api_token=abc authToken=abc TOKEN_2=abc
     AWS_SECRET_ACCESS_KEY=abc apikey=abc SECRET_KEY_BASE=9f8e7d6c5b STRIPE_KEY=sk_live_4eC39HqLy
-    RABBITMQ_ERLANG_COOKIE=x7Kq92mPz4 DB_PASSWORD_PROD=t0ps3cret secret=/Zk83+hf9aQ2 REDISCLI_AUTH=horse""".split(),  # noqa: SIM905
+    RABBITMQ_ERLANG_COOKIE=x7Kq92mPz4 DB_PASSWORD_PROD=t0ps3cret secret=/Zk83+hf9aQ2 REDISCLI_AUTH=horse
+    BACKEND_TOKEN=abc MONITORING_TOKEN=abc statuspageToken=abc INITIAL_TOKEN=x7Kq92mPz4 repair_pass=x7Kq92mPz4""".split(),  # noqa: SIM905
 )
 def test_these_are_secrets(assignment):
     assert secret_names.is_secret(*assignment.split("="))
