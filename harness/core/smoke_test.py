@@ -22,7 +22,7 @@ from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Timing
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.world import Tell
-from sunder.harness.core.text_trial import find_text_problem, needs_text_trial
+from sunder.harness.core.text_trial import TEXT, DamagedText, find_text_problem, needs_text_trial
 from sunder.history import journal
 from sunder.history.alarms import CONTROL
 from sunder.history.generator import draws, sequence
@@ -105,12 +105,22 @@ async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
     if not (with_text and all(passed)):
         return tried
     # Text comes last, because it may crash a server that expects numbers.
-    if problem := await find_text_problem(cluster, node):
-        tell(True, f"{' and '.join(with_text)} left out: {problem}")
-        return tried
-    for name in with_text:
+    return [*tried, *await _try_with_text(cluster, tell, node, with_text)]
+
+
+async def _try_with_text(cluster: RunningCluster, tell: Tell, node: str, names: list[str]) -> list[str]:
+    """Returns the workloads, unless the store cannot take their text. One that damages it must be tested with them."""
+    try:
+        if problem := await find_text_problem(cluster, node):
+            tell(True, f"{' and '.join(names)} left out: {problem}")
+            return []
+    except DamagedText as damage:
+        remedy = "if values must be smaller, declare their limit, as in `tolerance: {value_bytes_max: 1000}`"
+        tell(False, f"a value of {len(TEXT):,} bytes was acknowledged, but {damage}; {remedy}")
+        return names
+    for name in names:
         await _try_workload(cluster, tell, node, name)
-    return [*tried, *with_text]
+    return names
 
 
 def _choose_workloads(cluster: RunningCluster, tell: Tell) -> list[str]:

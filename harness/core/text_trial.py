@@ -1,7 +1,8 @@
 """Finds out whether a store with siblings can hold the text that the workloads `cart` and `set` write.
 
 A client or a server that was written for `register` may know only numbers. Text then fails, comes back changed, or
-crashes a node, and none of that is a bug. So these workloads run unasked only after one large set has come back intact.
+crashes a node, and none of that is a bug. So these workloads run unasked only if a short set comes back intact, and a
+large one is accepted. A store that knows text, acknowledges the large set and then returns something else has a bug.
 """
 
 import asyncio
@@ -17,6 +18,7 @@ from sunder.workloads.connection import Definite, Indefinite
 
 WORKLOAD = "set"
 
+SHORT_TEXT = body.encode(body.Elements(1, [1, 2]))
 TEXT = body.encode(body.Elements(1, [*range(10_000, 15_000)]))
 """A set of 30 KB, which is about the largest that a job of the default campaign writes."""
 
@@ -26,6 +28,10 @@ ERROR_CHARACTERS_MAX = 120
 """An error may quote the whole text."""
 
 
+class DamagedText(Exception):
+    """The store has acknowledged a text, but shows another value or none."""
+
+
 def needs_text_trial(database: declaration.Declared, workload: str) -> bool:
     """Whether this workload may run only if `find_text_problem` finds nothing."""
     is_optional = workload in declaration.list_optional_workloads(database)
@@ -33,9 +39,9 @@ def needs_text_trial(database: declaration.Declared, workload: str) -> bool:
 
 
 async def find_text_problem(cluster: RunningCluster, writer: str) -> str:
-    """Writes TEXT through a node. Returns "" if clients and replicas come to show it, and otherwise the reason.
+    """Writes text through a node. Returns why the store cannot take it, or "" if clients and replicas come to show it.
 
-    The cluster may be broken afterwards.
+    Raises DamagedText if the store keeps a short text, but damages a large one. The cluster may be broken afterwards.
     """
     world, database = cluster.test.world, cluster.database
     limit, needed = Tolerance.of(database).value_bytes_max, f"they store JSON of up to {len(TEXT):,} bytes"
@@ -43,17 +49,21 @@ async def find_text_problem(cluster: RunningCluster, writer: str) -> str:
         return f"{needed}, but `value_bytes_max` is {limit}"
     if limit is None and (not world.is_disposable or world.finds_running_nodes(database)):
         return f"{needed}; if these nodes take that, declare `tolerance: {{value_bytes_max: {len(TEXT)}}}`"
-    try:
-        problem = await _write_and_read(cluster, writer)
-    except Exception as error:  # a client may raise anything at a value that it does not expect
-        problem = str(error)[:ERROR_CHARACTERS_MAX] or type(error).__name__
-    return problem and f"{needed}, and a trial with such a value failed ({problem})"
+    for text in SHORT_TEXT, TEXT:
+        try:
+            await _write_and_read(cluster, writer, text)
+        except Exception as error:  # a client may raise anything at a value that it does not expect
+            if isinstance(error, DamagedText) and text is TEXT:
+                raise
+            problem = str(error)[:ERROR_CHARACTERS_MAX] or type(error).__name__
+            return f"{needed}, and a trial with {len(text):,} bytes failed ({problem})"
+    return ""
 
 
-async def _write_and_read(cluster: RunningCluster, writer: str) -> str:
+async def _write_and_read(cluster: RunningCluster, writer: str, text: bytes) -> None:
     key, formed = cluster.canaries.make_key(), cluster.formation.first
     with closing(cluster.connection_to(lambda _: cluster.node(writer), WORKLOAD)) as connection:
-        await connection.put(key, TEXT)
+        await connection.put(key, text)
     reads = [(node, "read") for node in (formed and formed.saw) or [writer]]
     if has_method(cluster.client, "read_replica"):
         with closing(ReplicaReader(cluster, WORKLOAD)) as reader:
@@ -61,20 +71,20 @@ async def _write_and_read(cluster: RunningCluster, writer: str) -> str:
     clock = asyncio.get_running_loop()
     end = clock.time() + Timing.of(cluster.database).formation_seconds
     for node, method in reads:
-        while problem := await _read(cluster, node, method, key):
+        while problem := await _read(cluster, node, method, key, text):
             if clock.time() > end:
-                return f"`{method}` on {node}: {problem}"
+                raise problem
             await asyncio.sleep(PAUSE_S)
-    return ""
 
 
-async def _read(cluster: RunningCluster, node: str, method: str, key: str) -> str:
-    """Returns "" if the node shows TEXT, and otherwise what it has answered."""
+async def _read(cluster: RunningCluster, node: str, method: str, key: str, text: bytes) -> Exception | None:
+    """Returns None if the node shows the text, and otherwise what is wrong."""
     with closing(cluster.connection_to(lambda _: cluster.node(node), WORKLOAD)) as connection:
         try:
             found = await (connection.get(key) if method == "read" else connection.read_replica(key))
         except (Definite, Indefinite) as problem:
-            return str(problem)[:ERROR_CHARACTERS_MAX]
-    if [*found.values] == [TEXT]:
-        return ""
-    return f"it returned {', '.join(map(body.quote_body, found.values)) or 'no value'}"
+            return ValueError(f"`{method}` on {node}: {problem}")
+    if [*found.values] == [text]:
+        return None
+    shown = ", ".join(map(body.quote_body, found.values)) or "no value"
+    return DamagedText(f"`{method}` on {node} returned {shown}")

@@ -28,6 +28,19 @@ class Cutting(WithSiblings):
         await super().write(key, str(value)[:255], context)
 
 
+class Dropping(WithSiblings):
+    async def write(self, key: str, value: Any, context: Any, ttl_seconds: int | None = None) -> None:
+        if len(str(value)) < 256:
+            await super().write(key, value, context)
+
+
+class Refusing(WithSiblings):
+    async def write(self, key: str, value: Any, context: Any, ttl_seconds: int | None = None) -> None:
+        if len(str(value)) > 255:
+            raise sunder.Definite("too large")
+        await super().write(key, value, context)
+
+
 class NumericReplicas(WithSiblings):
     async def read_replica(self, key: str) -> Any:
         return sunder.Siblings([*map(int, (await super().read_replica(key)).values)])
@@ -57,7 +70,7 @@ def test_try_uses_all_workloads_whose_guarantee_is_strong_enough() -> None:
     ("client", "members", "reason"),
     [
         (Numeric, {}, "invalid literal"),
-        (Cutting, {}, "255 bytes"),
+        (Refusing, {}, "too large"),
         (NumericReplicas, {}, "`read_replica` on"),
         (WithSiblings, {"tolerance": sunder.Tolerance(value_bytes_max=0)}, "`value_bytes_max` is 0"),
     ],
@@ -69,7 +82,19 @@ def test_try_passes_without_cart_and_set_if_text_does_not_come_back(
     assert tried == ["register", "deletes"] and reason in said
 
 
-@pytest.mark.parametrize(("client", "omitted"), [(WithSiblings, ()), (Numeric, ("cart", "set"))])
+@pytest.mark.parametrize(("client", "shown"), [(Cutting, "255 bytes"), (Dropping, "no value")])
+def test_try_fails_if_a_store_that_knows_text_damages_a_large_one(
+    client: type[sunder.Client], shown: str
+) -> None:
+    steps = list[tuple[bool, str]]()
+    try_test(make_test(client), lambda has_passed, text: steps.append((has_passed, text)))
+    [failure] = [text for has_passed, text in steps if not has_passed]
+    assert "was acknowledged, but `read` on n1 returned" in failure and shown in failure
+
+
+@pytest.mark.parametrize(
+    ("client", "omitted"), [(WithSiblings, ()), (Dropping, ()), (Numeric, ("cart", "set"))]
+)
 def test_a_campaign_leaves_out_what_try_leaves_out(
     client: type[sunder.Client], omitted: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
