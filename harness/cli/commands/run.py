@@ -166,7 +166,7 @@ def run(
         return exits.VALID
     if names:
         return show_names()
-    settings = configuration.resolve(flags, os.environ, file, file_name=str(config))
+    settings = configuration.resolve(flags, os.environ, file, file_name=str(config or plugins.FILE))
     restart_with_bug(settings.planted_bug)
     settings = draw_settings(settings)
     return show_plan(settings) if dry_run else execute(settings, as_json=as_json, verbose=verbose)

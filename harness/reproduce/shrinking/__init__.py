@@ -137,7 +137,10 @@ def shrink(
             screen.note(f"{kind} shows {where} too, so sunder shrinks the run there")
             there = Input.of_replay(settings, moved.schedule, moved.result)
             failure = Failure.of(settings.system, moved.anomaly)
-            return _search(Replay(there, settings), failure, budget, operations_seconds, others)
+            settings, shrunk = _search(Replay(there, settings), failure, budget, operations_seconds, others)
+            if shrunk.result is None and not shrunk.interrupted:  # the move itself has repeated the failure
+                shrunk = replace(shrunk, result=moved.result, anomaly=moved.anomaly)
+            return settings, shrunk
         screen.note(f"the failure does not show {where}: {moved}")
         refusal = settings, Shrunk(schedule=source.schedule, attempts=budget.attempts, why=moved)
     if refusal and (world or budget.is_interrupted):
