@@ -8,7 +8,7 @@ nemeses: [[partition, kill, power, clock]]
 worlds: [docker]
 defaults:
   time: 2m
-  nemesis_interval: 1s      # short faults, so that many heals are timed
+  nemesis_interval: 400ms   # short faults, so that many heals are timed
   rate: 50
   convergence_max: 5s       # the unchanged store needs up to about 2 s after a heal
 seeds: 100 new
