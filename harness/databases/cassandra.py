@@ -59,7 +59,8 @@ class CassandraMembership(sunder.Membership):
 
 
 class Cassandra(sunder.Database):
-    packages = ("org.apache.cassandra:cassandra-all:5.0.9",)
+    # Cassandra 5.0 does not start with a newer Java.
+    packages = ("org.apache.cassandra:cassandra-all:5.0.9", "openjdk-17-jre-headless")
     port = 9042
     tolerance = sunder.Tolerance(
         expected_exits=(

@@ -36,7 +36,7 @@ from sunder.harness.worlds.containers.engine import (
     run_once,
 )
 from sunder.harness.worlds.nodes.dependencies import REQUIRED, fetch, requirements
-from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, SITE
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE
 from sunder.harness.worlds.nodes.provider import pack
 
 IMAGE = "sunder-node"
@@ -121,7 +121,7 @@ def with_packages(client: Engine, packages: Iterable[str], progress: Progress = 
     progress(f"installing {', '.join(wanted)} (only once; takes a minute or more)")
     debian = [package for package in wanted if ":" not in package]
     artifacts = [package for package in wanted if ":" in package]
-    if artifacts:
+    if artifacts and not any(map(JRE.fullmatch, debian)):
         debian.append("default-jre-headless")
     with scratch.folder("packages") as folder:
         if artifacts:

@@ -20,7 +20,7 @@ from sunder.harness.worlds.lockstep import user_programs
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.lockstep.layers import Layer, Layers
 from sunder.harness.worlds.nodes.dependencies import REQUIRED
-from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, SITE
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE
 from sunder.harness.worlds.nodes.programs import PATH, PROGRAMS
 from sunder.lockstep import BYTECODE, Command, Mount, mount_machine
 
@@ -49,6 +49,8 @@ def plan_on_machine(
     site = _mount_site() if Path(python).resolve() == own_python and not packages else []
     mounts, links = mount_machine([*folders, *user_programs.list_folders(programs.values())], layer.folder)
     program_links, scripts = user_programs.plan_folder(programs)
+    for release in filter(None, map(JRE.fullmatch, packages)):  # this machine's `java` may be another one
+        program_links[f"{PROGRAMS}/java"] = f"/usr/lib/jvm/java-{release[1]}-openjdk-amd64/bin/java"
     environment = {
         "PATH": f"{PROGRAMS}:{PATH}",
         "HOME": "/root",
@@ -117,8 +119,12 @@ def _unpack_packages(layers: Layers, packages: Sequence[str]) -> Layer:
         [each for each in packages if ":" in each],
         [each for each in packages if ":" not in each],
     )
-    debian += ["default-jre-headless"] if artifacts and not shutil.which("java", path=PATH) else []
-    if debian and not (INSTALLED.exists() and shutil.which("apt-get")):
+    has_apt, has_java = INSTALLED.exists() and shutil.which("apt-get"), shutil.which("java", path=PATH)
+    if has_java and not has_apt:  # this machine's Java is the only one that it can get
+        debian = [each for each in debian if not JRE.fullmatch(each)]
+    if artifacts and not (has_java or any(map(JRE.fullmatch, debian))):
+        debian.append("default-jre-headless")
+    if debian and not has_apt:
         raise NodeProblem(
             f"Lockstep unpacks {', '.join(debian)} with apt-get, which this machine lacks: install the database yourself "
             "and remove `packages`, give an `image`, or use --world docker."

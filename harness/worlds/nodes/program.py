@@ -46,6 +46,9 @@ SERVED = f"{FOLDER}/served"
 JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""
 
+JRE = re.compile(r"openjdk-(\d+)-j(?:re|dk)(?:-headless)?")
+"""Matches a Debian package with one release of Java. If a database names it, `java` on its nodes is that release."""
+
 Ready = Callable[[str, int], Awaitable[str]]
 """A function that gets a node's address and port. It returns the reason why the node cannot serve clients yet, or "" if
 it can.

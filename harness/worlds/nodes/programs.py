@@ -26,6 +26,7 @@ from sunder.harness.worlds.nodes.program import (
     FOLDER,
     HOME,
     JARS,
+    JRE,
     SDK_OUTPUT,
     VERSION,
     Program,
@@ -148,7 +149,8 @@ class Programs:
     def _environment(self, own: Node, nodes: Sequence[Node]) -> dict[str, str]:
         database = self.database
         usual = {} if self.world.uses_images(database) else dict(JAVA)
-        if usual and database.packages and all(":" in each for each in database.packages):
+        named = [each for each in database.packages if not JRE.fullmatch(each)]
+        if usual and named and all(":" in each for each in named):
             # Java opens every jar on the class path when it starts. Maven has fetched all that this database needs, so
             # omit the system's jars.
             usual["CLASSPATH"] = f"{FOLDER}:{JARS}/*"
