@@ -66,6 +66,13 @@ def test_the_path_does_not_replace_the_programs_of_packages(tmp_path: Path) -> N
     assert log.startswith("my tac\n")
 
 
+@pytest.mark.nightly
+def test_a_package_of_java_replaces_the_java_of_this_machine(tmp_path: Path) -> None:
+    plugin = f"{PLAIN}    packages = ('openjdk-17-jre-headless',)"
+    log, _ = run(tmp_path, plugin, "command -v java; readlink $(command -v java)")
+    assert "/java-17-openjdk-amd64/bin/java" in log
+
+
 LATE_IMPORT = """
 import tiny_store
 
