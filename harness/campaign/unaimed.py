@@ -19,6 +19,7 @@ from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import ALL, Settings
+from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.core.spec import declaration
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.workloads import WORKLOADS
@@ -45,6 +46,9 @@ SERVER_SHARE, SERVER_SECONDS_MIN = 1 / 3, 40
 
 With less time, its first job might not end, which would leave the campaign unknown.
 """
+
+SERVER_FAMILIES = "partition", "power"
+"""The server owns the connections and the files, so each of its jobs breaks both."""
 
 REAL_SLOWDOWN = 2
 """With its start and its checks, a job in real time takes about this many times its planned length."""
@@ -94,7 +98,7 @@ def make_plan(
     usual = _list_configurations(system, world or implied or real, own)
     faster = [] if world else _simulate_time(usual[0], own, tell, smoke_test_seconds)
     chosen = _leave_out_heavy(faster or usual, core_seconds, tell)
-    shares = _divide(chosen, 1)
+    shares, servers = _divide(chosen, 1), list[Settings]()
     if faster:
         seconds = REAL_SEEDS_MIN * REAL_SLOWDOWN * _plan_seconds(usual[0])
         second = _Second(usual, REAL_SHARE, seconds, "the real kernel and its TCP")
@@ -102,7 +106,10 @@ def make_plan(
     elif not world and (servers := _list_servers(usual[0], own)):
         second = _Second(servers, SERVER_SHARE, SERVER_SECONDS_MIN * count_cores(), "the real server")
         shares = _share_with(chosen, second, core_seconds, tell)
-    parts = [_write_part(each, header.get("defaults", {}), share * budget_seconds) for each, share in shares]
+    parts = [
+        _write_part(each, header.get("defaults", {}), share * budget_seconds, is_server=each in servers)
+        for each, share in shares
+    ]
     defaults = {"system": system, "nemesis": ALL, "vary": ALL, **header.get("defaults", {})}
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
@@ -217,7 +224,9 @@ def _divide(configurations: Sequence[Settings], share: float) -> list[tuple[Sett
     return [(each, share * WORKLOADS[each.workload].campaign_weight / total) for each in configurations]
 
 
-def _write_part(settings: Settings, chosen: Mapping[str, Any], share_seconds: float) -> dict[str, Any]:
+def _write_part(
+    settings: Settings, chosen: Mapping[str, Any], share_seconds: float, *, is_server: bool
+) -> dict[str, Any]:
     """Returns a part of a campaign file for these settings.
 
     It does not override the settings that the user has `chosen`.
@@ -225,6 +234,10 @@ def _write_part(settings: Settings, chosen: Mapping[str, Any], share_seconds: fl
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
     seconds = _plan_seconds(settings, share_seconds)
     own = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
+    if is_server:  # the simulator tests the larger clusters, which cost twice as much here
+        sizes = list_choices(replace(settings, vary=("nodes",))).get("nodes", [settings.nodes])
+        own["nodes"] = min(sizes)
+        own["nemesis"] = [ALL, *(each for each in list_families(settings) if each in SERVER_FAMILIES)]
     defaults = {key: value for key, value in own.items() if key not in chosen}
     return {"workloads": settings.workload, "worlds": settings.world, "defaults": defaults}
 

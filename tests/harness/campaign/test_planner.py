@@ -239,3 +239,13 @@ def test_the_figures_of_a_night_leave_out_what_the_options_of_a_job_have_given_u
     assert drawn.writes is None and drawn.convergence and chosen.writes
     without_repair = run(asked, anti_entropy=False)
     assert without_repair.writes and not without_repair.convergence
+
+
+@pytest.mark.parametrize("replicas", [3, 5])
+def test_the_jobs_of_the_server_are_small_and_short_and_break_its_links_and_disks(monkeypatch, replicas):
+    monkeypatch.setattr(find_world("lockstep"), "why_unavailable", classmethod(lambda _: ""))
+    plan = unaimed.make_plan("dynamo", "1h", None, lambda _: None, options={"n": replicas})
+    server = next(each for each in plan.configurations if each.world == "lockstep")
+    for job in (draw_settings(replace(server, seed=seed)) for seed in range(6)):
+        assert job.nodes == replicas and {"partition", "power"} <= {*job.nemesis}
+        assert job.time_seconds <= server.time_seconds / 2
