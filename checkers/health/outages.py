@@ -39,6 +39,7 @@ from sunder.checkers.verdict import (
 from sunder.history.grouping import group_by
 from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.history.op import is_auditor
+from sunder.nemeses.harm import Harm
 from sunder.timeline.episodes import Span, timeline_of
 from sunder.timeline.operations import count_clients, identify_client, kind_of, locate, may_need_lock
 from sunder.timeline.steps import describe_failpoint, description, family_of, find_injection, name_of
@@ -68,6 +69,8 @@ class Fault(msgspec.Struct, frozen=True):
 
     op: Operation
     at_ns: int
+    clocks_wrong_until_ns: int | None = None
+    """None unless the fault harms only clocks."""
 
     def __str__(self) -> str:
         """
@@ -230,8 +233,10 @@ def _list_requests(history: History) -> Iterator[Operation]:
 def _faults(history: History) -> list[Fault]:
     """Returns the faults that took effect, in order."""
     without_effect = faults_without_effect(history)
+    on_clocks = (each for each in timeline_of(history).episodes if each.harm == Harm.CLOCK)
+    ends_ns = {each.cause.index: each.possible.end_ns for each in on_clocks}
     found = [
-        Fault(op, begun[1])
+        Fault(op, begun[1], ends_ns.get(op.index))
         for op in timeline_of(history).faults
         if op.type == "ok"
         and op.parent is None
@@ -432,10 +437,25 @@ def _longest(faults: Sequence[Fault], outages: Sequence[Outage], shortest_ns: in
         elif cause < 0 and times[0] < outage.end_ns:
             # A slow injection takes effect before it returns.
             cause, begin_ns = 0, max(begin_ns, faults[0].op.invoke.time)
+        if (likelier := _skip_clocks(faults, cause, outage.begin_ns - usual_ns)) != cause:
+            cause, begin_ns = likelier, max(outage.begin_ns, times[likelier])
         known = found[cause] if cause >= 0 else None
         if cause >= 0 and outage.end_ns - begin_ns >= max(usual_ns, known.ns if known else 0):
             found[cause] = msgspec.structs.replace(outage, begin_ns=begin_ns)
     return found
+
+
+def _skip_clocks(faults: Sequence[Fault], cause: int, since_ns: int) -> int:
+    """Returns the position of the last fault up to `cause` that may have started an outage soon after `since_ns`.
+
+    A wrong clock rarely stops the service. So it is the cause only if it is still wrong, and no other fault has just begun.
+    """
+    is_wrong = False
+    for at in range(cause, -1, -1):
+        if (until_ns := faults[at].clocks_wrong_until_ns) is None:
+            return cause if is_wrong and faults[at].at_ns < since_ns else at
+        is_wrong |= until_ns >= since_ns
+    return cause
 
 
 def _slowest_ms(operations: Sequence[Operation], times: Sequence[int]) -> list[float | None]:

@@ -95,6 +95,28 @@ def test_the_time_without_service_belongs_to_the_fault_that_caused_it(
     assert [cost["down_seconds"] for cost in evidence["faults"]] == seconds
 
 
+@pytest.mark.parametrize(
+    ("kill_at", "skew", "blamed"),
+    [
+        (1_990, (1_995, 5_000), "kill"),
+        (1_990, (2_050, 5_000), "kill"),
+        (1_000, (1_200, 1_500), "kill"),
+        (1_000, (1_995, 5_000), "skew"),
+    ],
+    ids=["just before", "just after", "healed", "alone"],
+)
+def test_a_wrong_clock_is_blamed_only_if_no_other_fault_fits(kill_at, skew, blamed) -> None:
+    killed = history(*served(0, 2_000), *refused(2_000, 4_000), *served(4_000, 5_000), faults=(kill_at,))
+    events, offsets = [*killed.events], {"offsets_ns": {"n2": 10**9}}
+    for at, f, value in zip(skew, ("skew", "reset-clocks"), (offsets, {}), strict=True):
+        meta = {"family": "clock", "heal": f != "skew"}
+        events.append(Op("nemesis", "invoke", f, value=value, time=at * 10**6, meta=meta))
+        events.append(Op("nemesis", "ok", f, value={"verified": True}, time=at * 10**6))
+    events.sort(key=lambda event: (event.time, event.type != "invoke"))
+    worst, other = Outages().check(History(killed.header, events)).evidence["faults"]
+    assert worst["fault"].startswith(blamed) and worst["down_seconds"] > 1.9 and not other["down_seconds"]
+
+
 def test_latency_is_compared_with_the_time_before_the_first_fault() -> None:
     slow = [Request(at, at + 80, "n1", "ok") for at in range(1_000, 2_000, 100)]
     evidence = Outages().check(history(*served(0, 1_000), *slow)).evidence
