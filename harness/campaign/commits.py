@@ -151,6 +151,8 @@ class Tracer:
     innocent: Sequence[str] = ()
     """The commits of other bugs with the same symptom. Every build lacks them, because these bugs would hide this one."""
     _series: dict[tuple[str, ...], Series] = field(default_factory=dict[tuple[str, ...], Series])
+    _views: dict[tuple[str, ...], list[Series]] = field(default_factory=dict[tuple[str, ...], list[Series]])
+    """What `_on` has returned for each of them."""
     _uses_new_runs: bool = False
     _has_pins: bool = False
 
@@ -227,9 +229,17 @@ class Tracer:
             base_symptoms=tuple(sorted({each.symptom for attempt in attempts for each in attempt.failures})),
             commit=commit,
             between=between,
-            builds=tuple(str(self._on(*key)) for key, each in self._series.items() if each.attempts),
+            builds=tuple(self._describe_builds()),
             is_complete=commit is not None or on_base == "has it" or not self.repeater.is_late(),
         )
+
+    def _describe_builds(self) -> Iterator[str]:
+        """Yields the failure rate of each build that was measured, from the kind of attempts that has measured it."""
+        for key, series in self._series.items():
+            views = (each for each in self._views.get(key, ()) if each.rate().times)
+            measured = max(views, key=lambda each: each.rate().times, default=series)
+            if measured.rate().times:
+                yield str(measured)
 
     def _open(self, commit: str, *without: str) -> Series:
         if (key := (commit, *without)) not in self._series:
@@ -242,10 +252,13 @@ class Tracer:
         """Returns the attempts that measure a commit, after taking out the commits in `without`."""
         series = self._open(commit, *without)
         if self._uses_new_runs:
-            return series.select_new_runs()
-        # Pinned random choices fit only one timing. With them, the search would blame the last commit that changed the
-        # timing.
-        return series.select_branches(0) if self._has_pins else series
+            series = series.select_new_runs()
+        elif self._has_pins:
+            # Pinned random choices fit only one timing. With them, the search would blame the last commit that changed
+            # the timing.
+            series = series.select_branches(0)
+        self._views.setdefault((commit, *without), []).append(series)
+        return series
 
     def _is_rarer(self, one: tuple[str, ...], other: str) -> bool | None:
         """Whether the failure is clearly rarer on `one` than on the commit `other`, or None if that is undecided.

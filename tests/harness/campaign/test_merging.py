@@ -2,6 +2,7 @@
 
 from itertools import combinations_with_replacement
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 from tiny_projects import CALM, Project
 
 from sunder.checkers.verdict import PRECEDENCE, Valid
+from sunder.harness.campaign import commits
 from sunder.harness.campaign import notes as notes_file
 from sunder.harness.campaign.commits import REVERTS_MAX, Tracer, choose_run_to_revert
 from sunder.harness.campaign.entries import select
@@ -35,6 +37,9 @@ from sunder.harness.campaign.triage import Summary
 from sunder.harness.cli.commands.bugs import bugs
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.failure import Failure, relate
+from sunder.harness.reproduce.attempt_ids import ORIGINAL
+from sunder.harness.reproduce.attempts import Attempt
+from sunder.harness.reproduce.series import Series
 
 FIRST, SECOND = (Commit(id=each, author="sunder", date="today", subject=each) for each in ("1a2b", "3c4d"))
 BOTH, ALONE = red("a", LOST, STALE), red("b", STALE)
@@ -421,3 +426,23 @@ def test_a_commit_that_makes_a_muted_bug_worse_is_red_until_it_is_muted_again(tm
     assert guilty in project.campaign(code=1).said
     project.sunder("bugs", bug["id"], "--mute", code=0)
     project.campaign(code=2)
+
+
+@pytest.mark.parametrize("has_pins", [False, True])
+def test_a_trace_lists_the_rates_that_were_measured(monkeypatch: pytest.MonkeyPatch, has_pins: bool) -> None:
+    def on_commit(_repeater: Any, _own: Any, _checkout: Any, commit: str, _without: Any) -> Series:
+        def make(ids: Any) -> Any:
+            return (Attempt(each, "failed", failures=(LOST,), pinned_ns=has_pins) for each in ids)
+
+        return Series(commit, make)
+
+    def search(tracer: Tracer) -> tuple[None, str]:
+        tracer._on("latest").measure_at(3)
+        tracer._open("unmeasured").extend([ORIGINAL])
+        return None, ""
+
+    monkeypatch.setattr(commits, "on_commit", on_commit)
+    monkeypatch.setattr(Tracer, "_search", search)
+    repeater = SimpleNamespace(failure=LOST, is_late=lambda: False)
+    [build] = Tracer(cast("Any", repeater), {}, cast("Any", None), "latest").trace("job", ()).builds
+    assert "failed in" in build and ("random choices" in build) == has_pins

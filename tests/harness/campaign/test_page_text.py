@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from campaign_scenes import DIVERGED, LOST, MUTED, PANIC, STALE, day, green, red, summarize, trace
+from campaign_scenes import DIVERGED, LOST, MUTED, PANIC, STALE, day, green, red, small, summarize, trace
 from msgspec.structs import replace as change
 
 from sunder.checkers.figures.counts import WriteCounts
 from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import config, render
 from sunder.harness.campaign.records import AnyRecord, Commit, Outcome, Reported
 from sunder.harness.campaign.render import page, text
 from sunder.harness.campaign.triage import Night, Summary
@@ -182,3 +183,29 @@ def test_the_page_names_a_planted_bug_and_explains_the_term() -> None:
     assert "planted bug lww-wall-clock" in read(find(s, "verdict"))
     assert "planted bug A known bug" in read(find(s, "terms"))
     assert "planted" not in read(find(summarize([red("a")]), "terms"))
+
+
+def test_a_campaign_with_a_planted_bug_is_compared_with_the_one_without(tmp_path: Path) -> None:
+    planted = summarize(
+        [red("a", LOST), red("b", PANIC)], configurations={"a": Settings(planted_bug="no-dots")}
+    )
+    planted = replace(planted, folder=tmp_path / "night-with-no-dots")
+    assert "without --plant" in read(find(planted, "verdict"))
+    (usual := tmp_path / "night").mkdir()
+    plan = config.plan({"workloads": "cart"}, name="night", source="night")
+    render.write_progress(plan, replace(summarize([red("c", PANIC)]), folder=usual), "")
+    top = find(planted, "verdict")
+    assert (planted.folder / re.findall(r'href="(\.\./.*?)"', top)[0]).resolve().is_file()
+    only, also = (text.title(e) for symptom in (LOST, PANIC) for e in planted.red if e.failure == symptom)
+    assert f"was invalid. Only with the planted bug: {only}. Also without it: {also}." in read(top)
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ({"is_cut": True}, "209 gets so far. Shrinking is unfinished: run the same command with --resume"),
+        ({"size": 209}, "209 gets; sunder shrink on this run may remove more"),
+    ],
+)
+def test_a_bug_says_if_its_run_is_not_small_yet(more: dict[str, Any], said: str) -> None:
+    assert said in read(find(summarize([red("a"), small("a", None, events="209 gets", **more)]), "bugs"))

@@ -13,7 +13,7 @@ from urllib.parse import quote
 from sunder.checkers.verdict import Valid
 from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.campaign.entries import Entry, Run
-from sunder.harness.campaign.records import Commit
+from sunder.harness.campaign.records import Commit, SmallRun
 from sunder.harness.campaign.render import exports, text
 from sunder.harness.campaign.render.page.links import link_jobs, locate_report
 from sunder.harness.campaign.small_runs import TEST
@@ -54,6 +54,11 @@ GROUPS = {
 }
 """The heading and the explanation of each group."""
 
+RESUME = "run the same command with `--resume`"
+
+SMALL_EVENTS_MAX = 30
+"""A campaign stops shrinking when it knows what a failure needs. With more events than this, the run is still hard to read."""
+
 SYMPTOMS = "A symptom groups failed runs that look alike, but whose cause is not known yet. One bug may cause several symptoms."
 
 
@@ -91,7 +96,7 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
     command, purpose = text.make_next_command(entry, s)
     rows = {
         "Status": _describe(entry, s),
-        "Shrunk to": run.small and run.small.events,
+        "Shrunk to": run.small and _describe_small(run.small),
         "Decisive event": run.small and run.small.clue and format_message(run.small.clue),
         "Stack": run.small and _make_list([el("code", each.strip()) for each in run.small.stack]),
         "Options": None if entry.needs else ", ".join(map("=".join, run.job.conditions.options.items())),
@@ -128,6 +133,16 @@ def _describe(entry: Entry, s: Summary) -> Markup:
     if not name:
         return join(format_message(said), " Introduced by ", _link_commit(str(commit), commit), ".")
     return join(before, _link_commit(name, commit), format_message(after))
+
+
+def _describe_small(small: SmallRun) -> Markup:
+    """Says what is left of a run, and whether shrinking had the time to finish."""
+    if small.is_cut:
+        return format_message(f"{small.events or 'Nothing'} so far. Shrinking is unfinished: {RESUME}.")
+    is_large = small.size > SMALL_EVENTS_MAX
+    return format_message(
+        small.events + ("; `sunder shrink` on this run may remove more" if is_large else "")
+    )
 
 
 def _link_commit(words: str, commit: Commit) -> Markup:

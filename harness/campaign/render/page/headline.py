@@ -8,8 +8,8 @@ from collections.abc import Iterator, Sequence
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.render import regressions, text
-from sunder.harness.campaign.render.page import self_test
-from sunder.harness.campaign.render.page.bugs import link_entry
+from sunder.harness.campaign.render.page import self_test, unplanted
+from sunder.harness.campaign.render.page.bugs import RESUME, link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.regressions import link_regression
 from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
@@ -17,8 +17,6 @@ from sunder.harness.common.wording import capitalize, join_items
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, labelled, verdict_section
 from sunder.history.plural import count
-
-RESUME = "run the same command with `--resume`"
 
 
 def render(s: Summary, progress: str) -> Markup:
@@ -32,6 +30,7 @@ def render(s: Summary, progress: str) -> Markup:
     said, command = _advise(s)
     rows = {
         "Changes": _compare_with_base(s) if s.started.base else _compare_with_previous(s),
+        "Without the bug": join(*(unplanted.compare(s, name) for name in planted if name)),
         "Jobs": _describe_jobs(s),
         "Self-test": self_test.summarize(s),
         "Not proved": _list_other_gaps(s),
