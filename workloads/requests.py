@@ -217,10 +217,16 @@ class StoreWorkload(Declared, frozen=True, kw_only=True):
         """Whether `move` accepts this operation."""
         return not self.reads_only(write)
 
-    def move(self, write: Ask, key: str, *, deletes: bool) -> Ask:
-        """Turns a write into one that stores a value under another key, or `deletes` that key if the workload can."""
+    def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
+        """Turns a write into one that stores a value under another key, or `deletes` that key if the workload can.
+
+        `back` selects the context of a put, as in `ContextInvoker`.
+        """
         f = next(each for each in ("delete", "remove") if each in self.operations) if deletes else "put"
-        return Ask(f, key, write.value, write.meta if f == write.f else {}, write.thread)
+        meta = write.meta if f == write.f else {}
+        return Ask(
+            f, key, write.value, {**meta, "back": back} if back and not deletes else meta, write.thread
+        )
 
 
 class MergingWorkload(StoreWorkload, frozen=True, kw_only=True):
@@ -232,7 +238,7 @@ class MergingWorkload(StoreWorkload, frozen=True, kw_only=True):
     def can_move(self, write: Ask) -> bool:
         return write.f == "add"
 
-    def move(self, write: Ask, key: str, *, deletes: bool) -> Ask:
+    def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
         return msgspec.structs.replace(write, key=key)
 
     def declare(self, database: Declaration) -> dict[str, Any]:

@@ -69,7 +69,7 @@ class Bursts:
         self._last_read: Ask | None = None
         """The latest read, as a pattern for further ones."""
         self._requests = deque[Request]()
-        self._lives = KeyLives(session)
+        self.lives = KeyLives(session)
         self._has_own_load = session.database.client.load is not None
         # In other workloads, a client may hold a lock or a position, so each must get its turn.
         self._usual_clients = USUAL_CLIENTS if all(map(can_retire, parts_of(session.workload))) else None
@@ -167,7 +167,7 @@ class Bursts:
             return None
         if mix == "idle keys":
             [node], write = nodes, self._take_operation(ctx, "writes")
-            ask = write and self._lives.move(write, node)
+            ask, free = write and self.lives.move(write, node), free & -free  # only the first free client
         elif ask is None:
             ask = self._take_operation(ctx, mix)
         if ask is None or ask.thread is not None:

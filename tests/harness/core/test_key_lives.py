@@ -37,6 +37,20 @@ def test_keys_are_written_once_or_deleted_or_created_again():
     assert lives >= {("put",), ("put", "put"), ("put", "delete"), ("put", "delete", "put")}
 
 
+def test_with_a_short_grace_period_keys_are_created_again_before_the_first_fault():
+    def list_early_lives(history):
+        early = [op for op in history.select("put", "delete") if op.index < history.nemesis[0].index]
+        return {tuple(op.f for op in early if op.key == key)[:3] for key in {op.key for op in early}}
+
+    assert ("put", "delete", "put") in list_early_lives(search()[0])
+    assert max(map(len, list_early_lives(search(reap_after="1h", nemesis="partition", time="15s")[0]))) < 3
+
+
+def test_some_writes_to_idle_keys_have_an_old_context_or_none():
+    puts = [op for op in search()[0].select("put") if is_idle_key(op.key) and "back" in op.invoke.meta]
+    assert {bool(op.invoke.meta["context"]) for op in puts} == {True, False}
+
+
 def test_only_the_final_reads_ask_for_idle_keys_but_they_ask_for_all():
     history, _ = search()
     reads = [op for op in history.select("get") if is_idle_key(op.key)]
