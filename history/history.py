@@ -291,7 +291,7 @@ class History:
 
     def operation(self, row: int) -> Operation:
         """The operation at a row of `columns`."""
-        return self._at_rows([row])[0]
+        return self.at_rows([row])[0]
 
     @cached_property
     def _results(self) -> dict[Callable[[History], Any], Any]:
@@ -314,9 +314,10 @@ class History:
         Operations of the nemesis and the probe are always included. Operations keep their indexes, and `events` still
         contains all events.
         """
-        return _Part(self, tuple(self._at_rows(sorted(int(row) for row in rows))))
+        return _Part(self, tuple(self.at_rows(sorted(int(row) for row in rows))))
 
-    def _at_rows(self, rows: Sequence[int]) -> list[Operation]:
+    def at_rows(self, rows: Sequence[int]) -> list[Operation]:
+        """Returns the operations at these rows of `columns`. This is much faster than asking for each."""
         table = self.columns
         found = [(int(table.invoked[row]), int(table.completed[row]), int(table.parent[row])) for row in rows]
         indexes = {index for pair in found for index in pair[:2] if index >= 0}

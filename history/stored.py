@@ -132,9 +132,9 @@ class Stored(History):
         if self.allowed_bytes is not None and needed > self.allowed_bytes:
             raise TooLarge(needed, self.allowed_bytes)
 
-    def _at_rows(self, rows: Sequence[int]) -> list[Operation]:
+    def at_rows(self, rows: Sequence[int]) -> list[Operation]:
         self._check_memory(2 * len(rows))
-        return super()._at_rows(rows)
+        return super().at_rows(rows)
 
     def _some(self, indexes: Iterable[int]) -> list[Op]:
         return self._lines.some(indexes)
@@ -147,7 +147,7 @@ class Stored(History):
             invoked = self.columns.invoked
         except NoColumns:
             return super().at(wanted)
-        clients = self._at_rows(np.flatnonzero(np.isin(invoked, wanted)).tolist())
+        clients = self.at_rows(np.flatnonzero(np.isin(invoked, wanted)).tolist())
         others = [o for o in self.harness_operations if o.index in wanted]
         return sorted((*clients, *others), key=lambda o: o.index)
 

@@ -133,7 +133,7 @@ def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed
     file = sources.history_file(path)
     with allowed.history():
         result = check_file(path, options=options, allowed=allowed, progress=progress_on)
-    history = result.history
+    history, explain = result.history, f"sunder explain {shlex.quote(str(path))}"
     with allowed.history(), allowed.step("report"):
         page = render(
             history,
@@ -141,7 +141,9 @@ def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed
             {},
             title=file.name,
             command="",
-            steps=[Step("Explain the witness in the terminal", f"sunder explain {shlex.quote(str(path))}")],
+            steps=[Step("Explain the witness in the terminal", explain)]
+            if result.verdict == "invalid"
+            else [],
         )
     target = output or file.with_name(f"{file.name}.html")
     run_folder.write_file(target, page)

@@ -4,7 +4,7 @@ Large histories are read with history/columns.py, which is much faster.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -57,11 +57,14 @@ class ClientOperations(msgspec.Struct, frozen=True, kw_only=True):
     error: Named
     node: Named
     process: Named
-    operation: Callable[[int], Operation]
-    """Returns the operation at this position in the arrays."""
+    operations: Callable[[Ints], Sequence[Operation]]
+    """Returns the operations at these positions in the arrays."""
 
     def __len__(self) -> int:
         return len(self.index)
+
+    def operation(self, row: int) -> Operation:
+        return self.operations(np.array([row]))[0]
 
     def take(self, rows: Ints) -> ClientOperations:
         """Returns only the operations at these positions."""
@@ -73,7 +76,7 @@ class ClientOperations(msgspec.Struct, frozen=True, kw_only=True):
             return Named(codes, [column.names[code] for code in used.tolist()])
 
         columns: dict[str, Any] = {name: part(getattr(self, name)) for name in self.__struct_fields__[:-1]}
-        return ClientOperations(**columns, operation=lambda row: self.operation(int(rows[row])))
+        return ClientOperations(**columns, operations=lambda some: self.operations(rows[some]))
 
 
 def read_client_operations(history: History) -> ClientOperations:
@@ -102,7 +105,7 @@ def of_operations(operations: Sequence[Operation]) -> ClientOperations:
         error=build_named_column(_error(o) for o in ordered),
         node=build_named_column(o.node for o in ordered),
         process=build_named_column(o.process for o in ordered),
-        operation=ordered.__getitem__,
+        operations=lambda rows: [ordered[row] for row in rows.tolist()],
     )
 
 
@@ -126,7 +129,7 @@ def of_columns(history: History, table: Columns) -> ClientOperations:
         error=_errors(history, np.where(kind == OK, -1, completed)[order]),
         node=Named(table.node.astype(np.int64)[order] + 1, (None, *table.nodes)),
         process=Named(table.process.astype(np.int64)[order], table.processes),
-        operation=lambda row: history.operation(int(order[row])),
+        operations=lambda rows: history.at_rows(order[rows].tolist()),
     )
 
 
@@ -178,13 +181,6 @@ def first_and_last(rows: ClientOperations) -> list[tuple[Process, int, int]]:
     return [(name, int(first[p]), int(last[p])) for p, name in enumerate(rows.process.names) if last[p] >= 0]
 
 
-DETAILED_MAX = 20_000
-"""The maximum number of operations for which a report shows all arguments and results. For larger runs, it shows them
-for only some operations.
-"""
-DETAILED_NEAR_MAX = 4_000
-"""In a large run, a report shows the arguments and results of at most this many operations near witnesses, and of at
-most as many other operations on the keys of witnesses."""
 WORDS_MAX = 20_000
 """The maximum number of different keys or errors. All further keys or errors are shown as `…`."""
 TEXT_MAX = 160
@@ -241,14 +237,8 @@ def _swimlane_name(processes: list[Process]) -> str:
     return name if len(processes) == 1 else f"{name} {ELLIPSIS}"
 
 
-def pack_operations(
-    rows: ClientOperations, windows: Iterable[tuple[int, int]], keys: Collection[str], *, is_part: bool
-) -> dict[str, Any]:
-    """Returns the operations as columns, with one entry for each operation.
-
-    In a large run, only operations in the `windows` (in nanoseconds) or on the `keys` keep their arguments and results.
-    If the rows are a part that was selected from a long run, all keep them.
-    """
+def pack_operations(rows: ClientOperations, *, is_part: bool) -> dict[str, Any]:
+    """Returns the operations as columns, with one entry for each. `is_part` says that they were selected from a long run."""
     places = swimlanes(rows, is_part=is_part)
     swimlane_of = np.fromiter((places.of.get(p, 0) for p in rows.process.names), np.int64)[rows.process.codes]
     words: dict[str, list[str | None]] = {}
@@ -256,11 +246,6 @@ def pack_operations(
     for name, column in {"f": rows.f, "key": rows.key, "error": rows.error, "node": rows.node}.items():
         coded[name], words[name] = _format_column(column)
     took_ns = np.where(rows.type == OPEN, 0, np.maximum(0, rows.answered_ns - rows.asked_ns))
-    wanted = [i for i, word in enumerate(words["key"]) if word in keys]
-    is_detailed = is_part or len(rows) <= DETAILED_MAX
-    detailed = (
-        range(len(rows)) if is_detailed else _near(rows, np.isin(coded["key"], wanted), windows).tolist()
-    )
     return {
         "count": len(rows),
         "processes": rows.process.names,
@@ -274,18 +259,16 @@ def pack_operations(
         "start": _steps(rows.asked_ns // 1_000),
         "took": (took_ns // 1_000).tolist(),
         "line": _steps(rows.index),
-        "texts": _texts(rows, detailed),
+        "lines": (rows.last - rows.index).tolist(),
+        "texts": [*_list_texts(rows)],
     }
 
 
-def _texts(rows: ClientOperations, positions: Iterable[int]) -> dict[int, tuple[str, str, str]]:
-    """Returns the arguments, results and metadata of the operations at these positions."""
-    texts: dict[int, tuple[str, str, str]] = {}
-    for i in positions:
-        o = rows.operation(i)
+def _list_texts(rows: ClientOperations) -> Iterator[tuple[str, str, str]]:
+    """Yields the argument, the result and the metadata of each operation."""
+    for o in rows.operations(np.arange(len(rows))):
         answer = o.complete.value if o.complete and o.type == "ok" else None
-        texts[i] = _text(o.invoke.value), _text(answer), _text(o.meta or None)
-    return texts
+        yield _text(o.invoke.value), _text(answer), _text(o.meta or None)
 
 
 def _text(value: Any) -> str:
@@ -303,15 +286,3 @@ def _format_column(column: Named) -> tuple[Ints, list[str | None]]:
     if len(column.names) > WORDS_MAX:
         words.append(ELLIPSIS)
     return np.minimum(column.codes, WORDS_MAX), words
-
-
-def _near(rows: ClientOperations, wanted: Any, windows: Iterable[tuple[int, int]]) -> Ints:
-    """Returns the positions of the operations whose arguments and results are shown.
-
-    These are the operations in the `windows` (in nanoseconds), and the `wanted` ones.
-    """
-    near = np.zeros(len(rows), np.bool_)
-    for start, end in windows:
-        near[np.searchsorted(rows.asked_ns, start) : np.searchsorted(rows.asked_ns, end, "right")] = True
-    others = np.flatnonzero(wanted & ~near)[:DETAILED_NEAR_MAX]
-    return np.sort(np.concatenate((np.flatnonzero(near)[:DETAILED_NEAR_MAX], others)))

@@ -49,7 +49,7 @@ class RunData:
     def _find(self, lines: set[int]) -> None:
         rows, wanted = self.clients, np.array(sorted(lines), np.int64)
         found = np.flatnonzero(np.isin(rows.index, wanted) | np.isin(rows.last, wanted))
-        chosen = [rows.operation(int(row)) for row in found]
+        chosen = [*rows.operations(found)]
         chosen += [
             o for o in self.aside if o.invoke.index in lines or (o.complete and o.complete.index in lines)
         ]

@@ -8,7 +8,7 @@ from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.figures import UNMEASURED
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import heading, picture
+from sunder.harness.results.report.parts import figure, heading, picture
 from sunder.history.plural import count
 
 EXACT_SECONDS = 0.01
@@ -66,7 +66,7 @@ def chart(time: Agreement) -> Markup:
     return join(
         heading("Convergence", in_words(time)),
         _draw_times(time) if len(time.rounds) > 1 else None,
-        _draw_curve(time),
+        figure(_draw_curve(time)),
     )
 
 
@@ -91,9 +91,8 @@ def _draw_times(time: Agreement) -> Markup:
     siblings = f"; up to {count(max(left), 'key')} had siblings afterwards" if any(left) else ""
     legend = f"each {counted}: dark while replicas differed, light until they were seen to agree{siblings}"
     bars = [*map(make_bar, rounds)]
-    return draw_bars(
-        f"The convergence time of each {counted}", bars, format_seconds, legend=legend, limit=limit_seconds
-    )
+    title = f"The convergence time of each {counted}"
+    return figure(draw_bars(title, bars, format_seconds, limit=limit_seconds), legend)
 
 
 def _draw_curve(time: Agreement) -> Markup:

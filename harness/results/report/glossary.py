@@ -3,7 +3,7 @@
 import re
 
 from sunder.harness.results.report.markup import Markup
-from sunder.harness.results.report.parts import format_message, labelled, titled_section
+from sunder.harness.results.report.parts import folded_section, format_message, labelled
 
 TERMS = {
     "alarm": "A line in a node's log that reports a crash or a broken assumption, such as a panic.",
@@ -64,4 +64,4 @@ def render(*parts: Markup) -> Markup:
     words = set(re.findall(r"[a-z][a-z-]*", _MARKUP.sub(" ", " ".join(parts)).lower()))
     used = TERMS.keys() & {*words, *(_OTHER_FORMS.get(word, word.removesuffix("s")) for word in words)}
     rows = labelled((term, format_message(TERMS[term])) for term in sorted(used))
-    return rows and titled_section("Terms", "What sunder's own words on this page mean.", rows)
+    return rows and folded_section("Terms", "What sunder's own words on this page mean.", rows)

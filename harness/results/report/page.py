@@ -19,6 +19,7 @@ from sunder.harness.explain.case import list_lines
 from sunder.harness.explain.explanation import Evidence
 from sunder.harness.explain.focus import Step
 from sunder.harness.explain.life.following import follow_siblings
+from sunder.harness.explain.life.picture import Life
 from sunder.harness.explain.run import client_operations, fault_spans, selection
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result, order_checks
@@ -35,6 +36,7 @@ from sunder.harness.results.report.parts import (
     command_box,
     document,
     facts,
+    folded_section,
     format_message,
     labelled,
     titled_section,
@@ -48,7 +50,17 @@ from sunder.history.values import as_mapping
 from sunder.machine.disk.sabotage import SABOTAGE, explain_sabotage
 
 STYLES = ("base.css", "page.css", "why.css", "life.css")
-SCRIPTS = ("copy.js", "common.js", "data.js", "stack.js", "panels.js", "metrics.js", "page.js")
+SCRIPTS = (
+    "copy.js",
+    "common.js",
+    "folds.js",
+    "data.js",
+    "stack.js",
+    "panels.js",
+    "metrics.js",
+    "filters.js",
+    "page.js",
+)
 MARKS_MAX = 2_000
 PLUGINS_MAX = 3
 SUBJECT_MAX = 30
@@ -93,7 +105,7 @@ def render(
     if command and all(each.command != command for each in steps):
         commands.append(Step("Run the same test with the same seed", command))
     advice = _next_step(commands[0], history.header, environment) if commands else Markup()
-    explained = Markup()
+    explained, life = Markup(), follow_siblings(history) if result.verdict is Valid.VALID else None
     if worst and not run.malformed:
         others = [anomaly for verdict, anomaly in shown[1:] if verdict.fails]
         keep(found := explanation.explain(run, worst, lines.lines, evidence, others))
@@ -101,17 +113,17 @@ def render(
             *(("needs", text) for text in found.needs[:1] if found.needs_fault),
             *(("clue", text) for text in found.clues[:2]),
         ]
-        advice = join(_list_facts(first), advice)
+        advice, life = join(_list_facts(first), advice), found.life
         if lines.lines or lines.untimed or evidence.events or found.life:
             near = sections.logs_before(list_lines(evidence.events, lines.lines), found.end_ns)
             explained = why.render(found, near, is_captured=bool(evidence.events))
     witness, measured = sections.witnesses(run, shown, advice if worst else Markup())
     parts = {
         "Witness": witness,
+        "Life": _life(life, is_red=bool(worst)) if life else Markup(),
         "Why": explained,
-        "Summary": join(_summary(result, run, environment, commands[1:]), measured),
-        "Siblings": _siblings(history) if result.verdict is Valid.VALID else Markup(),
         "Timeline": _timeline(run, lines),
+        "Summary": join(_summary(result, run, environment, commands[1:]), measured),
         "Faults": sections.faults(
             run.faults,
             history.header.families,
@@ -123,8 +135,8 @@ def render(
             ),
             run.shown_faults,
         ),
-        **{title: titled_section(title, "", content) for title, content in own if content},
-        "Obligations": sections.obligations(result.obligations, is_folded=bool(worst)),
+        **{title: folded_section(title, "", content) for title, content in own if content},
+        "Obligations": sections.obligations(result.obligations, is_open=result.verdict is Valid.UNKNOWN),
         "Excused": sections.excused(verdicts),
         "Evidence": sections.evidence(verdicts),
         "Setup": sections.setup(history.header, environment),
@@ -139,6 +151,7 @@ def render(
         el(
             "main",
             verdict,
+            *_notices(result, run, environment),
             None if worst else advice,
             *parts.values(),
             el("p", made, class_="foot"),
@@ -192,8 +205,8 @@ def _name_subject(header: Header, environment: Mapping[str, Any]) -> str:
 def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps: Sequence[Step]) -> Markup:
     """Says what the run has tested."""
     header = run.history.header
-    # Leave out the store's constants, whose names have a dot. The seed chooses many of them.
-    chosen = as_mapping(header.config.get("options"))
+    # Leave out the store's constants, whose names have a dot, and their switch. The seed chooses many of them.
+    chosen = {k: v for k, v in as_mapping(header.config.get("options")).items() if k != "draw_constants"}
     operations = count(run.timeline.tally().total, "operation")
     about = {
         "run": f"{header.workload or 'a history'} with {operations} in {duration(run.last_ns)}",
@@ -202,10 +215,9 @@ def _summary(result: Result, run: RunData, environment: Mapping[str, Any], steps
         "options": ", ".join(f"{name}={value}" for name, value in chosen.items() if "." not in name),
     }
     details = [] if run.malformed else list_details(result)
-    return titled_section(
+    return folded_section(
         "Summary",
         "",
-        *_notices(result, run, environment),
         _list_facts([*about.items(), *(each for each in details if each[0] != "anomaly")]),
         _other_steps(steps),
     )
@@ -293,10 +305,9 @@ def _notices(result: Result, run: RunData, environment: Mapping[str, Any]) -> li
     return notices
 
 
-def _siblings(history: History) -> Markup:
-    life = follow_siblings(history)
+def _life(life: Life, *, is_red: bool) -> Markup:
     lead = "The reply with the most siblings, and the last write that replaced some of them, if any did."
-    return titled_section("Siblings", lead, life_diagram.draw(life)) if life else Markup()
+    return titled_section(f"Life of {life.key}", "" if is_red else lead, life_diagram.draw(life))
 
 
 def _timeline(run: RunData, logs: log_lines.Logs) -> Markup:
@@ -305,7 +316,7 @@ def _timeline(run: RunData, logs: log_lines.Logs) -> Markup:
     lead = (
         "Grey bands show when faults were active. "
         "Drag to zoom in, double-click to zoom out. Click an operation or a fault for its details. "
-        "The address of this page keeps the view, so that you can share it."
+        "The address of this page keeps the view and the selection, so that you can share them."
     )
     if run.history.phases:
         lead += " Clients with names such as “late-1” work after the last heal, and “reader” makes the final reads."
@@ -331,9 +342,7 @@ def _data(run: RunData, samples: Sequence[Sample], evidence: Evidence) -> dict[s
     keys = [None if (key := run.key(a)) is None else plain(key, 80) for a in run.anomalies]
     windows = [run.view(a) for a in run.anomalies]
     rows = run.clients if run.selected is None else run.clients.take(run.selected.rows)
-    operations = client_operations.pack_operations(
-        rows, windows, {*filter(None, keys)}, is_part=run.selected is not None
-    )
+    operations = client_operations.pack_operations(rows, is_part=run.selected is not None)
     drawn = {o.complete.index for o in run.aside if o.complete is not None}
     drawn.update(line for fault in run.faults for line in fault.foreign)
     marks = [

@@ -80,13 +80,17 @@ def table(
         return Markup()
 
     def line(row: Mapping[str, Content]) -> Markup:
-        first, *others = row.values()
-        head = el("th", first, scope="row") if row_heads else el("td", first)
-        return el("tr", head, *(el("td", cell) for cell in others))
+        (_, first), *others = row.items()
+        if not row_heads:
+            return el("tr", *(el("td", cell) for cell in row.values()))
+        # On a phone, each cell is a line of its own, which needs its title.
+        cells = (el("td", cell, data_title=title) for title, cell in others)
+        return el("tr", el("th", first, scope="row"), *cells)
 
     def part(rows: Sequence[Mapping[str, Content]]) -> Markup:
+        kind = "records" if row_heads else None
         heads = el("tr", *(el("th", title, scope="col") for title in listed[0]))
-        content = el("table", el("thead", heads), el("tbody", *map(line, rows)))
+        content = el("table", el("thead", heads), el("tbody", *map(line, rows)), class_=kind)
         return el("div", content, class_="scroll", tabindex=0, role="region", aria_label="Table")
 
     rest = listed[most:] if most is not None else []
@@ -113,6 +117,13 @@ def titled_section(title: str, lead: str, *content: Content) -> Markup:
     """Returns a section of the report. Its id is the first word of the title. `lead` introduces the content."""
     introduction = el("p", lead, class_="lead") if lead else None
     return el("section", el("h2", title), introduction, *content, id=title.partition(" ")[0].lower())
+
+
+def folded_section(title: str, lead: str, *content: Content, is_open: bool = False) -> Markup:
+    """Returns a section like `titled_section`, which shows only its title until the reader opens it."""
+    introduction = el("p", lead, class_="lead") if lead else None
+    part = el("details", el("summary", el("h2", title)), introduction, *content, class_="part", open=is_open)
+    return el("section", part, id=title.partition(" ")[0].lower())
 
 
 def heading(title: str, hint: str) -> Markup:
@@ -146,6 +157,12 @@ def picture(
         height=f"{height:.0f}",
         role="group" if has_links else "img",
     )
+
+
+def figure(drawing: Markup, legend: str = "") -> Markup:
+    """Returns a diagram with its legend. On a narrow screen, it scrolls, so that its text keeps its size."""
+    scrolled = el("div", drawing, class_="scroll", tabindex=0, role="group", aria_label="Chart")
+    return el("figure", el("figcaption", legend, class_="hint") if legend else None, scrolled)
 
 
 def top_bar(verdict: str, title: str, sections: Iterable[str]) -> Markup:

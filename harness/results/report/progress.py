@@ -6,9 +6,9 @@ from sunder.checkers.health.digests import Catchup
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.report.charts.bars import LEFT, RIGHT, WIDTH
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import heading, picture
+from sunder.harness.results.report.parts import figure, heading, picture
 
-TOP, SWIMLANE, GAP = 24, 36, 10
+TOP, SWIMLANE, GAP = 4, 36, 10
 """Where the first member's swimlane begins, the height of a swimlane, and the space between two."""
 
 
@@ -53,19 +53,17 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
     said = "no member was seen behind" if slowest.seconds == 0 else f"at worst, {node} {_describe(slowest)}"
     line = f"; line: its last known position ({lowest:,} to {highest:,})" if positions else ""
     bottom = TOP + (SWIMLANE + GAP) * len(progress)
-    return join(
-        heading("Progress of the members", said),
-        picture(
-            WIDTH,
-            bottom + 14,
-            "The progress of each member",
-            el("text", f"dark while the member was behind{line}", x=LEFT, y=12),
-            *(draw_swimlane(TOP + (SWIMLANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
-            el("text", "0", x=LEFT, y=bottom + 8),
-            el("text", format_seconds(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
-            kind="agreement",
-        ),
+    drawing = picture(
+        WIDTH,
+        bottom + 14,
+        "The progress of each member",
+        *(draw_swimlane(TOP + (SWIMLANE + GAP) * at, *each) for at, each in enumerate(progress.items())),
+        el("text", "0", x=LEFT, y=bottom + 8),
+        el("text", format_seconds(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
+        kind="agreement",
     )
+    legend = f"dark while the member was behind{line}"
+    return join(heading("Progress of the members", said), figure(drawing, legend))
 
 
 def _find_seconds(each: Catchup) -> float:

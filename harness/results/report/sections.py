@@ -26,12 +26,12 @@ from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
     all_printable,
     folded,
+    folded_section,
     format_message,
     heading,
     icon,
     more,
     table,
-    titled_section,
 )
 from sunder.history.history import Operation
 from sunder.history.op import BUILT_IN, NEMESIS, Header
@@ -75,7 +75,7 @@ def witnesses(
         )
     if others := [each for each in numbered if not each[1].judged]:
         lead = "This run was not required to be free of these anomalies, so they do not affect the verdict."
-        measured = titled_section("Anomalies that do not count", lead, _fold_anomalies(others, run))
+        measured = folded_section("Anomalies that do not count", lead, _fold_anomalies(others, run))
     return witness, measured
 
 
@@ -275,7 +275,7 @@ def faults(
         lead = "The run requested no faults."
         if families:
             lead = f"The run should have had faults ({', '.join(families)}), but none was injected."
-        return titled_section("Faults", lead, missing, convergence)
+        return folded_section("Faults", lead, missing, convergence)
     rows = (
         {
             "Fault": join(swatch(f.family), f.label, el("span", f.mechanism, class_="under hint")),
@@ -291,7 +291,7 @@ def faults(
         lead = f"Another tool recorded {count(len(faults), 'fault')}. Its history has no probes, so it does not prove their effect."
     if 0 < len(shown) < len(faults):
         lead += f" The table has {len(shown):,} of them: the first ones, those near anomalies, and the first that were not verified."
-    return titled_section(
+    return folded_section(
         "Faults", lead, missing, table(rows, most=FAULTS_SHOWN, row_heads=True), costs, convergence
     )
 
@@ -318,7 +318,7 @@ TONES = {Status.BROKEN: "invalid", Status.OPEN: "unknown", Status.WAIVED: "measu
 """The icon and the colour for each status of an obligation, the most important first."""
 
 
-def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Markup:
+def obligations(found: Sequence[Obligation], *, is_open: bool = False) -> Markup:
     """Shows all that the run had to prove, with the evidence."""
     if not found:
         return Markup()
@@ -338,10 +338,9 @@ def obligations(found: Sequence[Obligation], *, is_folded: bool = False) -> Mark
         }
         for each in sorted(found, key=lambda each: [*TONES].index(each.status))
     )
-    shown = table(rows, most=FAULTS_SHOWN, row_heads=True)
-    if is_folded:
-        shown = folded(count(len(found), "obligation"), shown)
-    return titled_section("Obligations", lead, shown)
+    return folded_section(
+        "Obligations", lead, table(rows, most=FAULTS_SHOWN, row_heads=True), is_open=is_open
+    )
 
 
 def excused(verdicts: Sequence[Verdict]) -> Markup:
@@ -357,13 +356,13 @@ def excused(verdicts: Sequence[Verdict]) -> Markup:
         for checker, each in list_excused(verdicts)
     ]
     lead = "A fault can cause these symptoms in a correct database. `sunder docs excuses` says when each excuse ends."
-    return titled_section("Excused", format_message(lead), table(rows, row_heads=True)) if rows else Markup()
+    return folded_section("Excused", format_message(lead), table(rows, row_heads=True)) if rows else Markup()
 
 
 def evidence(verdicts: Sequence[Verdict]) -> Markup:
     """Shows what each checker has measured."""
     parts = [folded(v.checker, _render_yaml(v.evidence)) for v in verdicts if v.evidence]
-    return titled_section("Evidence", "The raw figures of each checker.", *parts) if parts else Markup()
+    return folded_section("Evidence", "The raw figures of each checker.", *parts) if parts else Markup()
 
 
 def _render_yaml(value: Mapping[str, Any]) -> Markup:
@@ -390,4 +389,4 @@ def setup(header: Header, environment: Mapping[str, Any]) -> Markup:
             about[part] = {k: v for k, v in about.get(part, {}).items() if v or k not in OF_THE_STORE}
     lead = "The raw settings of the run. `sunder docs commands` explains those that you can change."
     raw = _render_yaml({name: value for name, value in about.items() if value})
-    return titled_section("Setup", format_message(lead), folded("Guarantees, settings and environment", raw))
+    return folded_section("Setup", format_message(lead), raw)

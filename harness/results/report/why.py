@@ -11,14 +11,13 @@ from sunder.harness.explain.explanation import KINDS_MAX, Explanation
 from sunder.harness.explain.story import Row
 from sunder.harness.explain.traffic import match_words
 from sunder.harness.explain.unusual import CLIENTS, Comparison
-from sunder.harness.results.report.charts import life_diagram as drawing
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import (
     command_box,
     folded_list,
+    folded_section,
     format_message,
     heading,
-    titled_section,
 )
 from sunder.history.plural import count
 
@@ -37,9 +36,9 @@ UNTESTED = "No experiment has run yet. `sunder explain` runs some, and adds thei
 
 
 def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
-    """Returns the section as HTML. `logs` is inserted after the diagram."""
+    """Returns the section as HTML. `logs` is inserted after the diagram. It is folded if the life of a key tells the story."""
     needs = _list_facts(found.needs) or el("p", format_message(UNTESTED), class_="hint")
-    return titled_section(
+    return folded_section(
         "Why",
         "",
         join(heading("Clues", "(facts that no experiment has tested)"), _list_facts(found.clues))
@@ -52,12 +51,12 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         )
         if is_captured
         else None,
-        drawing.draw(found.life) if found.life else None,
         _tell(found, CAPTURED if is_captured else UNCAPTURED) if found.story else None,
         logs,
         _list_unusual(found.unusual) if found.unusual.kinds else None,
         heading("Look closer", "") if found.commands else None,
         *(join(el("p", each.purpose), command_box(each.command, each.purpose)) for each in found.commands),
+        is_open=not found.life,
     )
 
 

@@ -76,3 +76,10 @@ def test_times_of_any_clock_and_long_pauses_fit_into_a_report(begin_ns: int) -> 
     )
     Path("h.edn").write_text("\n".join(lines))
     assert call(["report", "h.edn"]) == 0
+
+
+def test_the_report_of_a_valid_history_offers_no_witness() -> None:
+    shutil.copy(GOLDEN / "cas-ok-two-keys.edn", "cas.edn")
+    printed(["report", "cas.edn"])
+    page = Path("cas.edn.html").read_text()
+    assert "<title>valid" in page and "sunder explain" not in page

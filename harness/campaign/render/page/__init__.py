@@ -31,7 +31,7 @@ from sunder.harness.results.report.parts import document, titled_section, top_ba
 __all__ = ["file_of", "read_witness", "render", "render_preparing"]
 
 STYLES = ("base.css", "page.css", "lists.css", "campaign.css")
-SCRIPTS = ("copy.js", "common.js", "campaign.js", "lists.js")
+SCRIPTS = ("copy.js", "common.js", "folds.js", "campaign.js", "lists.js")
 
 
 def render(s: Summary, progress: str = "") -> str:

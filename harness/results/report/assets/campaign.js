@@ -36,7 +36,3 @@ for (const chart of document.querySelectorAll(".chart svg")) {
   chart.parentElement.addEventListener("focusin", ({ target }) => { if (links.includes(target)) caption.textContent = target.firstChild.textContent; });
   chart.parentElement.addEventListener("focusout", () => { caption.textContent = ""; });
 }
-
-for (const link of document.querySelectorAll('a[href="#tested"]')) {
-  link.addEventListener("click", () => { document.getElementById("tested").open = true; });
-}

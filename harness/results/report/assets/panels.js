@@ -99,7 +99,7 @@ function tally(run, [a, b], { from, to }, columns, cells = columns, cellOf = (i,
 const isRead = (run, i) => run.words.f[run.f[i]] === "get" || run.words.f[run.f[i]] === "read";
 
 function labelOperation(run, i) {
-  const f = run.words.f[run.f[i]], key = run.words.key[run.key[i]], [asked, answer] = run.texts[i] ?? [];
+  const f = run.words.f[run.f[i]], key = run.words.key[run.key[i]], [asked, answer] = run.texts[i];
   const parts = [f];
   if (key !== null) parts.push(key);
   if (asked) parts.push(asked);

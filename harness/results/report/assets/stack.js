@@ -2,7 +2,7 @@
 
 const GUTTER = 104, MARGIN = 16;
 const SHORTEST_US = 20;
-const NEAR = 200; // Draw a panel when it is this close to the visible part of the page, in pixels.
+const AROUND_US = 100_000; // The view around a single operation reaches at least this far to each side.
 
 // What a panel draws with: a canvas context in CSS pixels, and the conversion between time and pixels.
 class Pen {
@@ -102,13 +102,7 @@ class Stack {
     this.frame = 0;
     this.build(controls);
     this.listen();
-    for (const view of this.views) {
-      this.size(view);
-      view.near = view.canvas.getBoundingClientRect().top < innerHeight + NEAR;
-    }
     this.redraw();
-    // Draw now: printing or taking a screenshot may not wait for the next frame.
-    this.draw(false);
   }
 
   clamped([from, to]) {
@@ -150,7 +144,7 @@ class Stack {
       }
       box.append(canvas);
       this.root.append(box);
-      this.views.push({ panel, canvas, dirty: true, near: true });
+      this.views.push({ panel, canvas });
     }
     this.crosshair = node("div", { class: "crosshair", hidden: "" });
     this.selection = node("div", { class: "selection", hidden: "" });
@@ -159,14 +153,7 @@ class Stack {
 
   listen() {
     new ResizeObserver(() => { if (this.root.clientWidth !== this.drawnWidth) this.resize(); }).observe(this.root);
-    const seen = new IntersectionObserver((entries) => {
-      for (const entry of entries) this.views.find((v) => v.canvas === entry.target).near = entry.isIntersecting;
-      this.schedule();
-    }, { rootMargin: `${NEAR}px` });
-    for (const view of this.views) {
-      seen.observe(view.canvas);
-      this.point(view);
-    }
+    for (const view of this.views) this.point(view);
     this.root.addEventListener("keydown", (event) => this.key(event));
   }
 
@@ -250,8 +237,7 @@ class Stack {
   }
 
   key(event) {
-    if (event.target !== this.root && event.target.closest("input, button") && event.key.length > 1 && event.key !== "Home") return;
-    if (event.ctrlKey || event.metaKey || event.altKey) return;
+    if (event.target.closest("input, select") || event.ctrlKey || event.metaKey || event.altKey) return;
     const far = event.shiftKey ? 0.8 : 0.15;
     const acts = {
       ArrowLeft: () => this.pan(-far),
@@ -305,6 +291,13 @@ class Stack {
     this.select(i);
   }
 
+  // Selects an operation, and zooms in so far that it has its own bar.
+  zoomTo(i) {
+    const margin = Math.max(AROUND_US, this.run.took[i]);
+    this.show([this.run.start[i] - margin, this.run.start[i] + this.run.took[i] + margin]);
+    this.select(i);
+  }
+
   // Moves the view to this time, unless it is in view already.
   reveal(us) {
     const [from, to] = this.view, half = (to - from) / 2;
@@ -336,19 +329,15 @@ class Stack {
     const [from, to] = this.view;
     const step = (to - from) / 1000;
     this.range.textContent = `${seconds(from, step)} to ${seconds(to, step)} s (${lasting(to - from)})`;
-    for (const view of this.views) view.dirty = true;
-    this.schedule();
+    this.frame ||= requestAnimationFrame(() => this.draw());
   }
 
-  schedule() {
-    this.frame ||= requestAnimationFrame(() => { this.frame = 0; this.draw(false); });
-  }
-
-  draw(everything) {
+  // Draws all panels, also those out of sight, because a picture of the whole page does not scroll to them.
+  draw() {
+    cancelAnimationFrame(this.frame);
+    this.frame = 0;
     this.drawnWidth = this.root.clientWidth;
     for (const view of this.views) {
-      if (!view.dirty || !(view.near || everything)) continue;
-      view.dirty = false;
       this.size(view);
       const pen = this.pen(view);
       pen.g.clearRect(0, 0, pen.width, pen.height);

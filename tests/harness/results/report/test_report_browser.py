@@ -166,7 +166,7 @@ def test_a_link_to_the_timeline_shows_the_same_view_and_filters(red: Path, page:
     page.goto(link)
     page.wait_for_selector("html[data-drawn]", state="attached")
     assert page.evaluate(SHOWN_RANGE) == near
-    assert page.eval_on_selector_all(".tools input", "all => all.map((i) => i.value)") == ["k1", "", "n2"]
+    assert page.eval_on_selector_all(".tools input", "all => all.map((i) => i.value)") == ["k1", "", "n2", ""]
 
 
 def test_the_page_fits_on_a_phone(red: Path, page: Page) -> None:
@@ -203,6 +203,7 @@ def test_a_command_is_selected_if_the_clipboard_is_not_available(red: Path, page
     page.evaluate(
         "void (navigator.clipboard.writeText = (text) => { window.copied = text; return Promise.resolve(); })"
     )
+    page.get_by_role("link", name="Summary").click()
     page.get_by_text("Other commands").click()
     page.get_by_role("button", name="Copy the command: Run the same test").click()
     page.get_by_text("Copied").wait_for()

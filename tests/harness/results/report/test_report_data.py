@@ -52,22 +52,8 @@ def test_packed_operations_can_be_unpacked() -> None:
         assert [run["words"][name][code] for code in run[name]] == [getattr(o, name) for o in clients]
     assert [run["processes"][code] for code in run["process"]] == [o.process for o in clients]
     assert list(accumulate(run["line"])) == [o.index for o in clients]
-    asked = [run["texts"][str(i)][0] for i in range(len(clients))]
+    asked = [run["texts"][i][0] for i in range(len(clients))]
     assert asked == ["" if o.invoke.value is None else json.dumps(o.invoke.value) for o in clients]
-
-
-def test_only_operations_near_the_witness_keep_their_values_in_large_reports(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(client_operations, "DETAILED_MAX", 100)
-    history = sample_runs.history(seconds=8)
-    lost = sample_runs.lost_write(history)
-    results = sample_runs.results(*sample_runs.verdicts(lost))
-    run = unpack(render(history, results, {}, title="t", command="c"))
-    clients = sorted(history.client, key=lambda o: o.invoke.time)
-    kept = {clients[int(i)].index for i in run["texts"]}
-    assert len(kept) < len(clients)
-    assert set(lost.witness) <= kept
 
 
 def test_the_successor_of_a_process_after_info_uses_the_same_swimlane() -> None:

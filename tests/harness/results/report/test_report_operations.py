@@ -18,7 +18,7 @@ def same(one: ClientOperations, other: ClientOperations) -> None:
         assert np.array_equal(getattr(one, name), getattr(other, name)), name
     for name in ("f", "key", "error", "node", "process"):
         assert read(getattr(one, name)) == read(getattr(other, name)), name
-    assert [one.operation(i) for i in range(len(one))] == [other.operation(i) for i in range(len(other))]
+    assert one.operations(np.arange(len(one))) == other.operations(np.arange(len(other)))
 
 
 def test_columns_and_objects_give_the_same_rows() -> None:
