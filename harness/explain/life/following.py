@@ -156,7 +156,7 @@ def _find_trail(
     if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
         return None
     lanes = Lanes(history, key, events or list_changes(polls, f"{PREFIX}{key}"), is_exact=bool(events))
-    subject = find_subject(graphs[key], list_requests(history, proof), end_ns)
+    subject = find_subject(graphs[key], anomaly, list_requests(history, proof), end_ns)
     # A broken invariant names all values of a record.
     if subject.write and any(op.f == "invariant" for op in proof):
         puts = [op for op in proof[::-1] if op.f == "put"]

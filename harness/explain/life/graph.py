@@ -44,7 +44,7 @@ def draw_failure(
         if each in whole
         for _, new in networkx.bfs_edges(whole, each, depth_limit=2)
     )
-    wanted = [each for each in dict.fromkeys(chain(centers, shown[:SHOWN_MAX], more)) if each in graph.puts]
+    wanted = [each for each in dict.fromkeys(chain(centers, shown, more)) if each in graph.puts]
     chosen = [*dict.fromkeys(chain(wanted, islice(near, max(1, VERSIONS_MAX - 2 - len(wanted)))))][
         :VERSIONS_MAX
     ]
@@ -102,6 +102,6 @@ def _draw(
         who = f"{plain(seen.node, 12)} holds" if seen.f == "replica" else f"{seen.f} returns"
         values = f"{len(shown)} siblings" if shown[SHOWN_MAX:] else ", ".join(plain(e, 12) for e in shown)
         parents = tuple(sorted({places[each] for each in shown if each in places}))
-        note = seconds(seen.end_ns)
+        note = seconds(seen.end_ns) + (f"; {len(parents)} drawn" if len(parents) < len({*shown}) else "")
         boxes.append(Box(title=who, clock=values or "no value", note=note, tone="reply", parents=parents))
     return boxes

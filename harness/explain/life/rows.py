@@ -85,7 +85,7 @@ class Rows:
         if trail.is_loss(moment) and trail.has(was) and not trail.has(moment.now.record):
             is_reaped = not moment.record.versions and value not in list_values(was)
             mark = "" if value is None or is_reaped else f"loses {plain(value, 20)}"
-        values = sorted(list_values(moment.now.record), key=lambda each: each != trail.subject.value)
+        values = trail.subject.sort(list_values(moment.now.record))
         source = getattr(step, "source", None)
         return Row(
             at_ns=moment.at_ns,
@@ -108,7 +108,7 @@ class Rows:
     def _word_witness(self) -> Iterator[Row]:
         subject = self.trail.subject
         for op in filter(None, (subject.earlier, subject.seen)):
-            shown = [plain(each, 20) for each in list_shown(op, subject.graph.key) or ()]
+            shown = [plain(each, 20) for each in subject.sort(list_shown(op, subject.graph.key) or ())]
             values = join_items(shown, 4) or "no value"
             text = (
                 f"shows {values} to sunder's probe" if op.f == "replica" else f"returns {values} to a {op.f}"

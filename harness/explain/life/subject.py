@@ -2,19 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any
 
+from sunder.checkers.dynamo.resurrection import Resurrection
+from sunder.checkers.dynamo.siblings import Siblings
 from sunder.checkers.health.agreement import OBSERVATION, RoundTime
 from sunder.checkers.registers.version_graph import Graph
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import items, plain
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.values import as_mapping
 from sunder.timeline.observations import read_observation
 
 SIBLINGS_MAX = 200
+
+ABOUT_OLD_VALUES = Siblings.name, Resurrection.name
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -36,6 +41,10 @@ class Subject:
     def value(self) -> Any:
         """The id of the put. None for a delete."""
         return self.write.invoke.value if self.write and self.write.f == "put" else None
+
+    def sort(self, values: Iterable[Any]) -> list[Any]:
+        """Puts the values that the anomaly is about first, so that a shortened list keeps them."""
+        return sorted(values, key=lambda each: (each != self.value, each != self.old))
 
     @property
     def name(self) -> str:
@@ -72,10 +81,11 @@ def read_lag(witness: Sequence[Operation]) -> RoundTime | None:
     return next((each for each in times if each.last), None)
 
 
-def find_subject(graph: Graph, witness: Sequence[Operation], end_ns: int) -> Subject:
-    """Returns what went wrong with the key of `graph`. `witness` has the requests and probes of a proof.
+def find_subject(graph: Graph, anomaly: Anomaly, witness: Sequence[Operation], end_ns: int) -> Subject:
+    """Returns what went wrong with the key of `graph`. `witness` has the requests and probes of the anomaly's proof.
 
-    The result may have no `write`, if none of the writes is missing or undone.
+    One answer may both lack a write and show an old value, and a truncated clock may excuse the latter. So the anomaly
+    decides which of them counts. The result may have no `write`, if none of the writes is missing or undone.
     """
     writes = [op for op in witness if op.f in ("put", "delete") and op.key == graph.key]
     views = [(op, shown) for op in witness[::-1] if (shown := list_shown(op, graph.key)) is not None]
@@ -84,14 +94,15 @@ def find_subject(graph: Graph, witness: Sequence[Operation], end_ns: int) -> Sub
     # The reply to a put shows only what its coordinator has, so it may rightly lack a write. It counts as a read only
     # if the proof ends with it.
     reads = [(op, shown) for op, shown in views if op.f in ("get", "replica") or op.end_ns == end_ns]
-    found = chain(_find_false_siblings(graph, writes, views), _find_missing(graph, writes, reads, views))
+    old, missing = _find_false_siblings(graph, writes, views), _find_missing(graph, writes, reads, views)
+    found = chain(old, missing) if anomaly.checker in ABOUT_OLD_VALUES else chain(missing, old)
     if subject := next(found, None):
         return subject
     write = max(writes, key=lambda op: op.index) if writes and not (reads and writes[-1].possible) else None
-    old = next(iter(graph.covers(write)), None) if write and write.f == "delete" else None
-    is_known = write and (write.f == "put" or old is not None)
+    deleted = next(iter(graph.covers(write)), None) if write and write.f == "delete" else None
+    is_known = write and (write.f == "put" or deleted is not None)
     seen = reads[0][0] if reads else None
-    return Subject(graph=graph, write=write if is_known else None, old=old, seen=seen, end_ns=end_ns)
+    return Subject(graph=graph, write=write if is_known else None, old=deleted, seen=seen, end_ns=end_ns)
 
 
 View = tuple[Operation, Sequence[Any]]

@@ -65,6 +65,17 @@ def test_a_history_alone_shows_the_versions_around_a_lost_write() -> None:
     assert "put 2 lost" in list_boxes(text)
 
 
+def test_the_life_follows_the_lost_write_although_the_same_answer_has_an_old_sibling() -> None:
+    boxes = list_boxes(put(1) + put(2) + put(3, 2) + get(2, 3))
+    assert "put 1 lost" in boxes and not any("should be gone" in each for each in boxes)
+
+
+@pytest.mark.parametrize(("siblings", "drawn", "note"), [(5, 5, "s"), (9, 6, "6 drawn")])
+def test_all_siblings_are_drawn_or_the_answer_says_how_many_are(siblings: int, drawn: int, note: str) -> None:
+    *puts, answer = list_boxes("".join(map(put, range(siblings + 1))) + get(*range(1, siblings + 1)))
+    assert len(puts) == 1 + drawn and f"{siblings} siblings" in answer and answer.endswith(note)
+
+
 def test_a_key_with_a_thousand_writes_shows_only_a_few() -> None:
     boxes = list_boxes("".join(put(n + 1, n) for n in range(1_000)) + put(2_000, 999) + get(1_000))
     assert "put 2000 lost" in boxes and len(boxes) <= 8
