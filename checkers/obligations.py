@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from sunder.checkers.health.deviations import Doubt
 from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.health.gaps import GapDoubt
+from sunder.checkers.health.overload import Overload
 from sunder.checkers.kinds import Category
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
@@ -133,15 +134,15 @@ def decide(
     waived: Mapping[str, str] = {},
     *,
     failure: MayExplain | None = None,
-    doubts: Sequence[Doubt | GapDoubt] = (),
+    doubts: Sequence[Doubt | GapDoubt | Overload] = (),
 ) -> Decision:
     """Returns the verdict of a run: invalid if an obligation is broken, valid if all are met, else unknown.
 
     `waived` maps names of obligations to the user's reasons. `failure` says which anomalies an error of sunder may have
     caused, so that they prove nothing. If a checker's verdict is a harness error, the run's verdict is too, unless it
-    is invalid. `doubts` list where sunder has deviated from the user's description of the database, or where lockstep
-    lacks a feature of Linux. An anomaly that one of them explains proves nothing. If the cluster never formed, no
-    anomaly proves anything.
+    is invalid. `doubts` list where sunder has deviated from the user's description of the database, where lockstep
+    lacks a feature of Linux, or where real nodes lacked processors. An anomaly that one of them explains proves nothing.
+    If the cluster never formed, no anomaly proves anything.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]

@@ -65,6 +65,8 @@ class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
     """The open file descriptors of all its processes, including sockets."""
     exits: Amount = 0
     """How often its program has exited so far."""
+    waited_ns: Amount | None = None
+    """How long its present threads have been ready to run, but had no processor (overload.py)."""
 
 
 class Resource(NamedTuple):

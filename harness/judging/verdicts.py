@@ -14,7 +14,7 @@ import msgspec
 from sunder.checkers import registry, running
 from sunder.checkers.figures.counts import NOTHING_MEASURED
 from sunder.checkers.figures.measure import measure
-from sunder.checkers.health import deviations, gaps
+from sunder.checkers.health import deviations, gaps, overload
 from sunder.checkers.obligations import (
     HARNESS,
     PROGRESS,
@@ -99,7 +99,7 @@ def conclude(history: History, verdicts: Sequence[Verdict], error: HarnessError 
         causes.append(msgspec.structs.replace(error, since=len(history) * ("safety" in history.phases)))
     first = min((each for each in causes if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
-    doubts = [*deviations.list_doubts(history), *gaps.list_doubts(history)]
+    doubts = [*deviations.list_doubts(history), *gaps.list_doubts(history), *overload.list_doubts(history)]
     decision = decide(header.obligations, [*broken, *verdicts], header.waived, failure=doubt, doubts=doubts)
     if sabotage := explain_sabotage(header.config.get(SABOTAGE)):
         return msgspec.structs.replace(decision, message=f"{decision.message.rstrip('.')}. {sabotage}.")
