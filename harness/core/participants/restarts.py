@@ -15,10 +15,14 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import MS
+from sunder.history.own_keys import is_idle_key
 from sunder.nemeses.harm import Harm
 
 NEW_KEYS_MAX, KEYS_MAX = 3, 12
 """Each look reads at most NEW_KEYS_MAX keys. After a restart, a node is asked for the last KEYS_MAX of them."""
+
+MISSED_KEYS_MAX = 4
+"""Each look also reads so many keys that were written during the node's last absence, because a repair must sync them too."""
 
 RETRY_NS = 100 * MS
 
@@ -27,6 +31,7 @@ class Restarts(Participant):
     def __init__(self, session: Session) -> None:
         super().__init__(session)
         self._keys = {node: deque[str](maxlen=KEYS_MAX) for node in session.world.nodes}
+        self._missed = {node: deque[str](maxlen=MISSED_KEYS_MAX) for node in session.world.nodes}
         self._looked_ns = dict.fromkeys(session.world.nodes, -1)
         self._restarting: dict[str, Any] = {}
         """The tasks that wait for the first answer of a node."""
@@ -55,15 +60,18 @@ class Restarts(Participant):
             task.cancel()
 
     async def _look(self, node: str) -> None:
-        session = self.session
+        session, missed = self.session, self._missed[node]
         while True:
             await session.world.sleep(2 * OBSERVE_EVERY_NS)
             session.recorder.catch_up()
-            now_ns = session.world.now_ns()
-            keys = session.ledger.list_keys(self._looked_ns[node], now_ns)[:NEW_KEYS_MAX]
-            if keys and not session.nemesis.effects.is_dead(node):
+            now_ns, effects = session.world.now_ns(), session.nemesis.effects
+            keys = session.ledger.list_keys(self._looked_ns[node], now_ns)
+            if node in effects.list_away():  # an idle key is the best test, because no later write saves it
+                missed.extend(sorted((key for key in keys[::-1] if key not in missed), key=is_idle_key))
+            wanted = [*dict.fromkeys((*keys[:NEW_KEYS_MAX], *missed))]
+            if wanted and not effects.is_dead(node):
                 self._looked_ns[node] = now_ns
-                if held := await session.inspector.read_stored(node, keys):
+                if held := await session.inspector.read_stored(node, wanted):
                     session.recorder.observe(OBSERVATION, held, node=node)
                     self._keys[node].extend(key for key in held if key not in self._keys[node])
 

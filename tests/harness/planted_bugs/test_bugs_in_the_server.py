@@ -3,6 +3,7 @@
 import pytest
 from other_process import run_one
 
+import sunder
 from sunder.harness.config.configuration import resolve
 
 
@@ -18,3 +19,16 @@ def test_a_node_that_restarts_empty_is_noticed_although_the_others_repair_it():
     usual = {"workload": "register", "nodes": 3, "time": "3s", "rate": 10, "seed": 1, "faults": faults}
     result = run_one(resolve({"planted_bug": "server-truncates-on-open", **usual}))
     assert result.fingerprints == ("restarts/forgotten-write",), result.message
+
+
+@pytest.mark.slow
+def test_a_restarted_node_is_asked_for_the_copies_that_a_repair_has_brought():
+    faults = """
+    - {at: 0.1s, for: 1s, fault: partition, between: [[n1], [n2, n3]]}
+    - {at: 5.2s, for: 0.1s, fault: kill, nodes: n1}
+    """
+    usual = {"workload": "register", "nodes": 3, "time": "6s", "rate": 20, "keys": 1_000, "seed": 1}
+    history = sunder.run(**usual, world="lockstep", faults=faults).history
+    missed = {op.key for op in history.select("put") if op.node != "n1" and 0.1e9 < op.invoke.time < 1e9}
+    [after] = history.select_observations("stored", "restart")
+    assert any(after.value.get(key) for key in missed)
