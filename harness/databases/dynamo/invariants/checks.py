@@ -183,7 +183,8 @@ class Invariants:
             return
         r = int(read.request.query.get("r") or setting(node, key, "r"))
         have: list[str] = []
-        order = node.ring.order(node.ring.range_of(key))
+        # A node that is leaving may have answered the read, and have dropped out of the order since.
+        order = [*dict.fromkeys((*node.ring.order(node.ring.range_of(key)), *self.nodes))]
         for other in self._copies.put_synced_first(order, key):
             if self._copies.holds(other, key, record):
                 have.append(other)

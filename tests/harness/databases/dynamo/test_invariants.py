@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from simulated import Scene
 
 from sunder.harness.databases.dynamo.invariants.checks import NEEDLESS_MAX, RECENTLY_NS, Broken
@@ -120,6 +121,19 @@ async def fail_without_need(s: Scene) -> None:
 )
 def test_a_false_invariant_is_reported_at_once(act: Act, kind: str) -> None:
     assert [broken.kind for broken in reported(act)] == [kind]
+
+
+def test_the_copy_of_a_node_that_has_just_left_counts_for_a_read() -> None:
+    async def answer_after_a_leave(s: Scene) -> None:
+        leaving, _, lacking = await s.primaries("x")
+        s.nodes[lacking].replica.drop(KEY)
+        await s.world.sleep(RECENTLY_NS // 100)
+        node = s.nodes[lacking]
+        node.ring.adopt(replace(node.membership.propose("leave", leaving), phase="moved"))
+        assert leaving not in node.ring.preference(KEY)
+        invariant(s, invariants.Answered(KEY, s.nodes[leaving].replica.record(KEY), request("GET")), lacking)
+
+    assert reported(answer_after_a_leave, anti_entropy=False) == []
 
 
 def test_a_report_says_what_each_node_had_stored() -> None:
