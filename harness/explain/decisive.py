@@ -5,6 +5,7 @@
 | a crash or an alarm    | the report in the log of that very process, or its exit                     |
 | no service             | the silence of a node, or an error that only one node repeats               |
 | a lost or stale write  | the acknowledgement with too few copies, or the event that left too few     |
+| wrong siblings         | the first write to a disk that contradicts the history                      |
 | any other wrong answer | the message in which a node made it, however many others have passed it on  |
 
 The built-in store records its internal steps. So life/ can analyze it in more detail, including siblings and
@@ -18,11 +19,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice
 
+import msgspec
+
+from sunder.checkers.registers.sessions import Sessions
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import answers, copies, crashes, outages
 from sunder.harness.explain.case import Case, Finding
 from sunder.harness.explain.life.following import follow_failure
+from sunder.harness.explain.life.from_outside import follow_from_outside
 from sunder.harness.explain.run.run_data import RunData
 from sunder.history.capture import Event
 
@@ -87,5 +92,25 @@ def _follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
     if mistake or (life and (life.rows or life.unknown)):
         lacks = [life.unknown] if life and life.unknown else []
         return Finding(clues=mistake.clues if mistake else (), at_ns=case.end_ns, lacks=lacks, life=life)
+    if not life and _has_wrong_replica(case):
+        return _follow_from_outside(case)
     answer = answers.find(case) if case.wrong else Finding(node=case.anomaly.node, at_ns=case.end_ns)
     return replace(copies.find(case, answer) if case.write and case.events else answer, life=life)
+
+
+def _has_wrong_replica(case: Case) -> bool:
+    """Whether a store with siblings holds wrong data. Then the read that has noticed it is not to blame."""
+    header = case.run.history.header
+    keeps_siblings = header.guarantees.get("lost_writes") == "causal" and not header.has_quorums
+    return keeps_siblings and case.anomaly.checker != Sessions.name
+
+
+def _follow_from_outside(case: Case) -> Finding:
+    life, mistake = (None, None) if case.is_partial else follow_from_outside(case)
+    undecided = Finding(at_ns=case.end_ns)
+    if case.write and case.events and (found := copies.find(case, undecided)).event is not None:
+        # The story of the writes and syncs explains this better than the lanes.
+        return replace(found, life=life and msgspec.structs.replace(life, rows=[], unknown=""))
+    if mistake and mistake.event is not None:
+        return replace(case.blame(mistake.event, mistake.clues), life=life)
+    return replace(undecided, lacks=[life.unknown] if life else [], life=life)

@@ -14,6 +14,7 @@ GAP_BYTES_MAX = 120
 
 _TEXT = re.compile(rb"[ -~\r\n\t]*")
 _NUMBER_OR_WORD = re.compile(rb"[\w-]")
+_DIGITS = re.compile(rb"\d{1,18}")
 _LARGE = re.compile(large_values.FORM.encode())
 
 
@@ -65,9 +66,30 @@ class Pattern:
         start = content.find(self.key) if self.key else -1
         while start >= 0:
             end = start + len(self.key)
-            if _has_length(content, start, end) or not _NUMBER_OR_WORD.match(content, end):
+            if is_whole_key(content, start, end):
                 yield start, end
             start = content.find(self.key, end)
+
+
+def is_whole_key(content: bytes, start: int, end: int) -> bool:
+    """Whether a key ends here, and is not the beginning of a longer one."""
+    return _has_length(content, start, end) or not _NUMBER_OR_WORD.match(content, end)
+
+
+def find_numbers(content: bytes, start: int, end: int, prefix_bytes: int) -> Iterator[tuple[int, bytes]]:
+    r"""Yields each decimal number in a part of the bytes, with the bytes before it. A byte with its length becomes `#`.
+
+    >>> [*find_numbers(b'k7:[3, \xc4\x02417]', 2, 20, 2)]
+    [(3, b':['), (41, b'\xc4#')]
+    """
+    for digits in _DIGITS.finditer(content, start, end):
+        at, prefix = digits.start(), content[max(0, digits.start() - prefix_bytes) : digits.start()]
+        # In a binary format, another digit may follow a value by chance.
+        sizes = (n for n in range(1, len(digits[0]) + 1) if _has_length(content, at, at + n))
+        if size := next(sizes, 0):
+            yield int(digits[0][:size]), prefix[:-1] + b"#"
+        else:
+            yield int(digits[0]), prefix
 
 
 def _has_length(content: bytes, start: int, end: int) -> bool:

@@ -88,7 +88,7 @@ def follow_failure(
         key=plain(subject.graph.key, 40),
         followed=subject.name,
         versions=len(subject.graph.puts) + len(subject.graph.deletes),
-        boxes=graph.draw_failure(history, subject, _label(anomaly, subject), write_clock, beside),
+        boxes=graph.draw_failure(history, subject, anomaly, write_clock, beside),
         nodes=[node for node in history.header.nodes if node in involved] if rows else [],
         primaries=lanes.primaries,
         rows=rows,
@@ -214,13 +214,3 @@ def _list_differing_keys(events: Sequence[Event], end_ns: int) -> list[str]:
         if len({held.get(node, b"") for node in primaries.get(key, held)}) > 1
     )
     return [key.decode(errors="replace").removeprefix(PREFIX) for key in differing]
-
-
-def _label(anomaly: Anomaly, subject: Subject) -> str:
-    if subject.write and not subject.write.possible:
-        return "refused"
-    if anomaly.kind in ("vanished", "clobbered", "clobbered-in-order", "lost"):
-        return "lost"
-    if subject.lacking:
-        return f"missing on {plain(subject.lacking, 10)}"
-    return "missing" if subject.seen else "affected"

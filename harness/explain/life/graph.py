@@ -7,6 +7,7 @@ from itertools import chain, islice
 from typing import Any
 
 from sunder.checkers.registers.version_graph import Graph
+from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import plain, seconds
 from sunder.harness.explain.life.picture import Box
 from sunder.harness.explain.life.subject import Subject, list_shown
@@ -20,12 +21,9 @@ Clocks = Callable[[Any], tuple[str, str]]
 
 
 def draw_failure(
-    history: History, subject: Subject, label: str, write_clock: Clocks, more: Iterable[Any]
+    history: History, subject: Subject, anomaly: Anomaly, write_clock: Clocks, more: Iterable[Any]
 ) -> list[Box]:
-    """Returns the boxes of the version graph for a failure.
-
-    `label` says what is wrong with the subject's write. `more` has further values to include.
-    """
+    """Returns the boxes of the version graph for a failure. `more` has further values to include."""
     import networkx  # takes long to load
 
     from sunder.checkers import graphs
@@ -49,11 +47,21 @@ def draw_failure(
         :VERSIONS_MAX
     ]
     writes = [graph.puts[each] for each in chosen] + ([write] if write and write.f == "delete" else [])
-    wrong = {write.index: label} if write else {}
+    wrong = {write.index: _label(anomaly, subject)} if write else {}
     if subject.old in shown and subject.old in graph.puts:
         note = "returned twice" if subject.old == subject.value else "should be gone"
         wrong = {graph.puts[subject.old].index: note}
     return _draw(graph, writes, seen, wrong, write_clock)
+
+
+def _label(anomaly: Anomaly, subject: Subject) -> str:
+    if subject.write and not subject.write.possible:
+        return "refused"
+    if anomaly.kind in ("vanished", "clobbered", "clobbered-in-order", "lost"):
+        return "lost"
+    if subject.lacking:
+        return f"missing on {plain(subject.lacking, 10)}"
+    return "missing" if subject.seen else "affected"
 
 
 def draw_siblings(graph: Graph, seen: Operation) -> list[Box]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
 from itertools import chain, islice
 
@@ -12,7 +12,7 @@ from sunder.harness.common.wording import join_items, plain
 from sunder.harness.explain.life.lanes import Held, Moment, Trail, list_values
 from sunder.harness.explain.life.picture import Copy, Row
 from sunder.harness.explain.life.repairs import Mistake
-from sunder.harness.explain.life.subject import list_shown
+from sunder.harness.explain.life.subject import Subject, list_shown
 from sunder.harness.explain.life.words import describe_step
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.history.history import NEVER
@@ -39,13 +39,15 @@ class Rows:
                 else self._word_event(place, mistake.others.get(place, ""))
             )
             rows.append(replace(row, mark=mistake.mark, is_decisive=True) if place == mistake.event else row)
-        rows = sorted([*rows, *self._word_witness()], key=lambda each: each.at_ns)
+        rows = sorted(
+            [*rows, *map(self._add_copies, word_answers(self.trail.subject))], key=lambda each: each.at_ns
+        )
         if not any(each.kind != "witness" for each in rows):
             return []
         marked = [each for each in rows if each.is_decisive] or [each for each in rows if each.mark]
         end_ns = marked[-1].at_ns if marked else self.trail.subject.end_ns
         rows = sorted([*self._word_faults(rows, end_ns, mistake), *rows], key=lambda each: each.at_ns)
-        return [replace(each, disturbed=self._list_disturbed(each.at_ns)) for each in rows]
+        return [replace(each, disturbed=list_disturbed(self.faults, each.at_ns)) for each in rows]
 
     def _rank(self, mistake: Mistake) -> Iterator[int]:
         """Yields the event indexes of the moments to show, the most relevant first."""
@@ -105,32 +107,13 @@ class Rows:
         copies = self._list_copies(next(earlier, dict[str, Held]()))
         return Row(at_ns=event.at_ns, node=event.node, text=text, before=copies, after=copies)
 
-    def _word_witness(self) -> Iterator[Row]:
-        subject = self.trail.subject
-        for op in filter(None, (subject.earlier, subject.seen)):
-            shown = [plain(each, 20) for each in subject.sort(list_shown(op, subject.graph.key) or ())]
-            values = join_items(shown, 4) or "no value"
-            text = (
-                f"shows {values} to sunder's probe" if op.f == "replica" else f"returns {values} to a {op.f}"
-            )
-            yield self._add_copies(Row(at_ns=op.end_ns, node=op.node or "", text=text, kind="witness"))
-        if subject.lacking and subject.seen is None:
-            text = f"still lacks {subject.name or 'a write'}"
-            yield self._add_copies(Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness"))
-
     def _word_faults(self, rows: Sequence[Row], end_ns: int, mistake: Mistake) -> Iterator[Row]:
         """Names the faults between the write and the last event of the mistake, on the nodes that have lanes."""
         trail = self.trail
         end_ns = max([end_ns, *(trail.lanes.events[at].at_ns for at in mistake.others)])
         begin_ns = min(end_ns, trail.first_record.at_ns if trail.first_record else rows[0].at_ns)
         nodes = {*trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
-        during = (each for each in self.faults if each.start_ns <= end_ns and each.find_last_ns() >= begin_ns)
-        own = sorted((each for each in during if nodes & {*each.effects}), key=FaultSpan.find_last_ns)
-        for each in own[-FAULTS_MAX:]:
-            row = Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault", fault_line=each.line)
-            yield self._add_copies(row)
-            if not each.instant and (healed_ns := each.find_last_ns()) <= rows[-1].at_ns:
-                yield self._add_copies(replace(row, at_ns=healed_ns, text=f"end of {each.label}"))
+        return map(self._add_copies, word_faults(self.faults, nodes, begin_ns, end_ns, rows[-1].at_ns))
 
     def _add_copies(self, row: Row) -> Row:
         copies = self._list_copies(self.trail.lanes.find_state(row.at_ns))
@@ -140,9 +123,35 @@ class Rows:
         nodes = self.trail.lanes.history.header.nodes
         return {**{node: "unknown" for node in nodes if node not in state}, **self.trail.list_copies(state)}
 
-    def _list_disturbed(self, at_ns: int) -> tuple[str, ...]:
-        active = (each for each in self.faults if each.start_ns <= at_ns < each.find_last_ns())
-        nodes = {
-            node for each in active for node in each.effects if at_ns < (each.find_end_ns(node) or NEVER)
-        }
-        return tuple(sorted(nodes))
+
+def word_answers(subject: Subject) -> Iterator[Row]:
+    """Yields the rows of the witness: the answers that show what is wrong."""
+    for op in filter(None, (subject.earlier, subject.seen)):
+        shown = [plain(each, 20) for each in subject.sort(list_shown(op, subject.graph.key) or ())]
+        values = join_items(shown, 4) or "no value"
+        text = f"shows {values} to sunder's probe" if op.f == "replica" else f"returns {values} to a {op.f}"
+        yield Row(at_ns=op.end_ns, node=op.node or "", text=text, kind="witness")
+    if subject.lacking and subject.seen is None:
+        text = f"still lacks {subject.name or 'a write'}"
+        yield Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness")
+
+
+def word_faults(
+    faults: Sequence[FaultSpan], nodes: Set[str], begin_ns: int, end_ns: int, last_ns: int
+) -> Iterator[Row]:
+    """Yields the faults on these nodes between two times, and their ends up to `last_ns`."""
+    during = (each for each in faults if each.start_ns <= end_ns and each.find_last_ns() >= begin_ns)
+    own = sorted((each for each in during if nodes & {*each.effects}), key=FaultSpan.find_last_ns)
+    for each in own[-FAULTS_MAX:]:
+        yield (
+            row := Row(at_ns=each.start_ns, text=f"fault: {each.label}", kind="fault", fault_line=each.line)
+        )
+        if not each.instant and (healed_ns := each.find_last_ns()) <= last_ns:
+            yield replace(row, at_ns=healed_ns, text=f"end of {each.label}")
+
+
+def list_disturbed(faults: Sequence[FaultSpan], at_ns: int) -> tuple[str, ...]:
+    """Returns the nodes on which a fault is active."""
+    active = (each for each in faults if each.start_ns <= at_ns < each.find_last_ns())
+    nodes = {node for each in active for node in each.effects if at_ns < (each.find_end_ns(node) or NEVER)}
+    return tuple(sorted(nodes))

@@ -137,7 +137,8 @@ def _draw_lanes(life: Life) -> Markup:
         el("text", node[-7:], x=f"{x:.1f}%", y=16, class_="primary" if node in life.primaries else None)
         for node, x in places.items()
     )
-    legend = "Time runs down, in seconds. Primary replicas are underlined. A lane is shaded while a fault affects its node."
+    legend = "Time runs down, in seconds. " + ("Primary replicas are underlined. " if life.primaries else "")
+    legend += "A lane is shaded while a fault affects its node."
     if life.followed:
         legend += (
             f" It is thick while the node holds {life.followed} or a successor, and dashed if only as a hint."
