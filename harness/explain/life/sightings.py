@@ -21,7 +21,8 @@ from sunder.history.grouping import group_by
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping
 
-LEARNED_WRITES_MAX, RECORD_BYTES_MAX = 2_000, 8_192
+LEARNED_WRITES_MAX, LEARNED_BYTES_MAX = 2_000, 16_384
+"""sunder learns the format from so many writes, of at most this size."""
 
 PREFIX_BYTES, VERSION_BYTES = (2, 3, 5, 8), 12
 """How many bytes before a number may say that it is a value, and how many tell two versions of one value apart."""
@@ -81,7 +82,8 @@ class Disks:
         self._events = events
         self._graphs = {plain(key).encode(errors="replace"): each for key, each in graphs.items()}
         self._any_key = re.compile(b"|".join(map(re.escape, sorted(self._graphs, key=len, reverse=True))))
-        writes = islice((each for each in events if each.kind == "write"), LEARNED_WRITES_MAX)
+        small = (each for each in events if each.kind == "write" and each.size <= LEARNED_BYTES_MAX)
+        writes = islice(small, LEARNED_WRITES_MAX)
         records = [record for each in writes for record in self._split(each)]
         self._prefixes = _learn_prefixes(records)
         counted = [(len(self._select_values(each)), each) for each in records]
@@ -121,7 +123,7 @@ class Disks:
         keys = [each for each in self._any_key.finditer(content) if is_whole_key(content, *each.span())]
         ends = [*(each.start() for each in keys), len(content)][1:]
         for key, end in zip(keys, ends, strict=True):
-            found = find_numbers(content, key.end(), min(end, key.end() + RECORD_BYTES_MAX), VERSION_BYTES)
+            found = find_numbers(content, key.end(), end, VERSION_BYTES)
             yield _Record(self._graphs[key[0]], event.node, event.at_ns, [*starmap(_Number, found)])
 
 
