@@ -233,7 +233,7 @@ def _write_part(
     """
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
     seconds = _plan_seconds(settings, share_seconds)
-    own = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
+    own: dict[str, Any] = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
     if is_server:  # the simulator tests the larger clusters, which cost twice as much here
         sizes = list_choices(replace(settings, vary=("nodes",))).get("nodes", [settings.nodes])
         own["nodes"] = min(sizes)

@@ -60,7 +60,7 @@ async def find_text_problem(cluster: RunningCluster, writer: str) -> str:
     return ""
 
 
-async def _write_and_read(cluster: RunningCluster, writer: str, text: bytes) -> None:
+async def _write_and_read(cluster: RunningCluster, writer: str, text: str) -> None:
     key, formed = cluster.canaries.make_key(), cluster.formation.first
     with closing(cluster.connection_to(lambda _: cluster.node(writer), WORKLOAD)) as connection:
         await connection.put(key, text)
@@ -77,7 +77,7 @@ async def _write_and_read(cluster: RunningCluster, writer: str, text: bytes) -> 
             await asyncio.sleep(PAUSE_S)
 
 
-async def _read(cluster: RunningCluster, node: str, method: str, key: str, text: bytes) -> Exception | None:
+async def _read(cluster: RunningCluster, node: str, method: str, key: str, text: str) -> Exception | None:
     """Returns None if the node shows the text, and otherwise what is wrong."""
     with closing(cluster.connection_to(lambda _: cluster.node(node), WORKLOAD)) as connection:
         try:

@@ -11,6 +11,7 @@ decisive       chooses the analysis that finds the decisive event, by the kind o
   crashes      a crash or an alarm: its own process, and what a fault did to its files
   outages      no service: the silent node, and the errors that repeat
   life         a key of the built-in store: its versions, what each replica held, and the step that went wrong
+  replicas     the same for a user's store with siblings, from the writes to its disks
 case           the input (`Case`) and the result (`Finding`) of these analyses
 needs          what experiments have shown (reproduce/experiments.py runs them)
 story          the events around the decisive one, in order of time

@@ -27,7 +27,7 @@ from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import answers, copies, crashes, outages
 from sunder.harness.explain.case import Case, Finding
 from sunder.harness.explain.life.following import follow_failure
-from sunder.harness.explain.life.from_outside import follow_from_outside
+from sunder.harness.explain.replicas.following import follow_from_outside
 from sunder.harness.explain.run.run_data import RunData
 from sunder.history.capture import Event
 

@@ -1,12 +1,9 @@
-"""The life of a key: its versions, what each replica held, and the event that went wrong.
+"""The life of a key in the built-in store: its versions, what each replica held, and the event that went wrong.
 
-The history says which write replaced which. The steps of the built-in store (store/steps.py) say what it stored. A step that
+The history says which write replaced which. The steps of the nodes (store/steps.py) say what they stored. A step that
 contradicts the history is a mistake of the store. The page draws each replica as a lane: a timeline of what it held.
 
 following    puts the parts together, for a red run or for a green one
-from_outside does the same for other stores with siblings
-  sightings    finds what their replicas held, in the writes to their disks and in replica reads
-  first_wrong  finds the first of these writes that contradicts the history
 subject      finds the key and the write that an anomaly is about
 polls        makes steps from the changes that real nodes have reported
 lanes        replays the steps of that key, and knows what each node held at each moment

@@ -105,7 +105,7 @@ def of_operations(operations: Sequence[Operation]) -> ClientOperations:
         error=build_named_column(_error(o) for o in ordered),
         node=build_named_column(o.node for o in ordered),
         process=build_named_column(o.process for o in ordered),
-        operations=lambda rows: [ordered[row] for row in rows.tolist()],
+        operations=lambda rows: [ordered[row] for row in map(int, rows)],
     )
 
 

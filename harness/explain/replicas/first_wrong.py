@@ -12,8 +12,8 @@ from sunder.harness.common.wording import clock, join_items, plain
 from sunder.harness.explain import answers
 from sunder.harness.explain.case import Case
 from sunder.harness.explain.life.repairs import Mistake
-from sunder.harness.explain.life.sightings import Sighting
 from sunder.harness.explain.life.subject import Subject, may_be_removed
+from sunder.harness.explain.replicas.sightings import Sighting
 from sunder.history.capture import Event
 from sunder.history.grouping import group_by
 

@@ -9,12 +9,12 @@ from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.harness.common.wording import plain
 from sunder.harness.explain.case import Case
 from sunder.harness.explain.life import graph
-from sunder.harness.explain.life.first_wrong import describe_values, find_first_wrong, has_write
 from sunder.harness.explain.life.picture import Copy, Life, Row
 from sunder.harness.explain.life.repairs import Mistake
 from sunder.harness.explain.life.rows import ROWS_MAX, list_disturbed, word_answers, word_faults
-from sunder.harness.explain.life.sightings import Disks, Sighting, list_replica_reads
 from sunder.harness.explain.life.subject import Subject, find_subject, list_requests
+from sunder.harness.explain.replicas.first_wrong import describe_values, find_first_wrong, has_write
+from sunder.harness.explain.replicas.sightings import Disks, Sighting, list_replica_reads
 from sunder.history.history import Malformed, TooLarge, Undecidable
 from sunder.timeline.observations import find_primaries
 
@@ -80,18 +80,15 @@ def _read_disks(
 def _make_rows(case: Case, subject: Subject, sightings: Sequence[Sighting], mistake: Mistake) -> list[Row]:
     """Returns the changes that are nearest to the mistake or else to the write, with the answers and the faults."""
     assert subject.write is not None, subject
-    begin_ns = subject.write.invoke.time
+    begin_ns, nodes = subject.write.invoke.time, case.run.history.header.nodes
     center_ns = begin_ns if mistake.event is None else case.events[mistake.event].at_ns
 
     def list_copies(seen: Sequence[Sighting]) -> dict[str, Copy]:
         latest = {each.node: each.values for each in seen}
         is_begun = bool(seen) and seen[-1].at_ns >= begin_ns
-        unseen: dict[str, Copy] = {
-            node: "unknown" for node in case.run.history.header.nodes if node not in latest
-        }
-        return unseen | {
-            node: "record" for node, held in latest.items() if is_begun and has_write(subject, held)
-        }
+        copies: dict[str, Copy] = {node: "unknown" for node in nodes if node not in latest}
+        copies |= {node: "record" for node, held in latest.items() if is_begun and has_write(subject, held)}
+        return copies
 
     def word(at: int) -> Row:
         seen = sightings[at]
@@ -111,9 +108,8 @@ def _make_rows(case: Case, subject: Subject, sightings: Sequence[Sighting], mist
 
     def distance(at: int) -> tuple[bool, int]:
         seen = sightings[at]
-        return seen.event is None or seen.event != mistake.event, min(
-            abs(seen.at_ns - each) for each in (begin_ns, center_ns)
-        )
+        is_decisive = seen.event is not None and seen.event == mistake.event
+        return not is_decisive, min(abs(seen.at_ns - each) for each in (begin_ns, center_ns))
 
     changes = [*map(word, sorted(sorted(_list_changes(sightings, mistake), key=distance)[:ROWS_MAX]))]
     others = [
@@ -122,9 +118,7 @@ def _make_rows(case: Case, subject: Subject, sightings: Sequence[Sighting], mist
     ]
     others += word_answers(subject)
     last_ns = max(each.at_ns for each in (*changes, *others))
-    others += word_faults(
-        case.faults, {*case.run.history.header.nodes}, begin_ns, max(center_ns, subject.write.end_ns), last_ns
-    )
+    others += word_faults(case.faults, {*nodes}, begin_ns, max(center_ns, subject.write.end_ns), last_ns)
     for at, row in enumerate(others):
         copies = list_copies([each for each in sightings if each.at_ns <= row.at_ns])
         others[at] = replace(row, before=copies, after=copies)
