@@ -198,6 +198,7 @@ MEASURE = (
                 'bench_entries.py "$CI_FOLDER/entries"',
                 'bench_entries.py "$CI_FOLDER/entries" --commits',
                 "bench_from_outside.py",
+                'bench_story.py "$CI_FOLDER/story"',
                 *(
                     f"bench_yield.py {YIELD} {each}"
                     for each in ("tripwires", "sabotage", "mistakes", "zookeeper")

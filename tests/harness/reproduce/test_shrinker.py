@@ -598,7 +598,7 @@ def test_a_run_moves_to_the_simulator_if_it_fails_there_unless_the_user_names_a_
 
     def note(replay: Replay, wanted: Failure, budget: Budget, seconds: float | None, others: None) -> Any:
         searches.append((replay.settings.world, budget.end, seconds))
-        return replay.settings, None
+        return replay.settings, Shrunk(schedule=replay.schedule, attempts=0)
 
     monkeypatch.setattr(time, "monotonic", lambda: 100)
     monkeypatch.setattr(shrinking, "_search", note)
