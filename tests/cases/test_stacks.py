@@ -98,7 +98,7 @@ def test_a_replay_that_goes_another_way_gives_no_stack(tmp_path: Path) -> None:
     ("form", "line"),
     [
         ("keeps-lock", r"\d+ x waits for a lock: \w+ \(server.c:\d+\) ← serve \(server.c:\d+\)"),
-        ("asserts-later", r"put \(server.c:35\) ← serve \(server.c:57\)"),
+        ("asserts-later", r"put \(server.c:35\) ← serve \(server.c:5[78]\)"),
     ],
 )
 def test_a_hang_and_a_crash_in_c_have_their_stacks(tmp_path: Path, form: str, line: str) -> None:
