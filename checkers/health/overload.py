@@ -1,8 +1,9 @@
 """Finds the outages that a lack of processors may have caused.
 
 Real nodes share the processors of a machine with each other, and with whatever else runs there. If their threads mostly
-wait for a processor, requests time out in a correct database too. A node that hangs waits for none, so its outage stays.
-An anomaly that is explained in this way leaves its obligation open, so an overload never makes a run valid.
+wait for a processor, requests time out in a correct database too. A node that hangs waits for none, and one that spins
+gets its share, so their outages stay. An anomaly that is explained in this way leaves its obligation open, so an overload
+never makes a run valid.
 """
 
 from collections.abc import Iterator, Sequence
@@ -18,8 +19,8 @@ from sunder.checkers.verdict import Anomaly
 from sunder.history.history import History
 from sunder.timeline.episodes import Span
 
-WAITING_SHARE = 0.5
-"""A node is starved between two samples if its threads together have waited for this share of the time."""
+WAITING_SHARE_MIN, RUNNING_SHARE_MAX = 0.5, 0.2
+"""A node is starved between two samples if its threads together have waited, and run, for these shares of the time."""
 
 
 class _Period(NamedTuple):
@@ -56,6 +57,8 @@ def list_doubts(history: History) -> Iterator[Overload]:
 def _list_periods(history: History) -> Iterator[_Period]:
     for node, samples in read_samples(history).items():
         for (first, before), (last, after) in pairwise(samples):
-            if before.waited_ns is not None and after.waited_ns is not None:
-                is_starved = after.waited_ns - before.waited_ns > WAITING_SHARE * (last.end_ns - first.end_ns)
+            if before.ran_ns and after.ran_ns:
+                span_ns, ran_ns = last.end_ns - first.end_ns, after.ran_ns - before.ran_ns
+                waited_ns = (after.waited_ns or 0) - (before.waited_ns or 0)
+                is_starved = waited_ns > WAITING_SHARE_MIN * span_ns and ran_ns < RUNNING_SHARE_MAX * span_ns
                 yield _Period(node, Span(first.end_ns, last.end_ns), is_starved)

@@ -65,8 +65,9 @@ class Usage(msgspec.Struct, frozen=True, omit_defaults=True):
     """The open file descriptors of all its processes, including sockets."""
     exits: Amount = 0
     """How often its program has exited so far."""
+    ran_ns: Amount | None = None
     waited_ns: Amount | None = None
-    """How long its present threads have been ready to run, but had no processor (overload.py)."""
+    """How long its present threads have run, and how long they have waited for a processor (overload.py)."""
 
 
 class Resource(NamedTuple):

@@ -26,28 +26,29 @@ START = r"""
 [ -z "$usage" ] || exec {usage}<&-
 exec {usage}< <( exec 2>/dev/null
 %(tree)s
-declare -A sizes gone; sum=0 largest=0 files=0 waited=0 deleted=0 all= open=()
+declare -A sizes gone; sum=0 largest=0 files=0 ran=0 waited=0 deleted=0 all= open=()
 for each in $tree; do
   [ -z "${sizes[$each]}" ] && read -rd '' status </proc/$each/status
   [[ $status =~ RssAnon:[[:space:]]*([0-9]+).*RssShmem:[[:space:]]*([0-9]+).*VmSwap:[[:space:]]*([0-9]+) ]] || continue
   status= size=$(( BASH_REMATCH[1] + BASH_REMATCH[2] + BASH_REMATCH[3] )); sizes[$each]=$size
   (( sum += size, largest = size > largest ? size : largest ))
   set -- /proc/$each/fd/*; [ "$1" = "/proc/$each/fd/*" ] || { (( files += $# )); open+=("$@"); }
-  for task in /proc/$each/task/*; do read -r _ queued _ <$task/schedstat && (( waited += queued )); done
+  for task in /proc/$each/task/*; do read -r used queued _ <$task/schedstat && (( ran += used, waited += queued )); done
 done
 if (( largest * 100 < sum * 95 )); then for each in ${!sizes[@]}; do
   status=; read -rd '' status </proc/$each/smaps_rollup
   [[ $status =~ Pss_Anon:[[:space:]]*([0-9]+).*Pss_Shmem:[[:space:]]*([0-9]+).*SwapPss:[[:space:]]*([0-9]+) ]] &&
     (( sum += BASH_REMATCH[1] + BASH_REMATCH[2] + BASH_REMATCH[3] - ${sizes[$each]} ))
 done; fi
-(( sum )) && echo memory $sum; (( files )) && echo files $files; (( waited )) && echo waited $(( waited / 1000 ))
+(( sum )) && echo memory $sum; (( files )) && echo files $files; (( ran )) && echo ran $(( ran / 1000 )) && echo waited $(( waited / 1000 ))
 read -r own device < <(stat -c '%%b %%d' %(directory)s) && all=$(timeout -s KILL %(seconds)d du -skxL %(directory)s)
 while read -r links place inode blocks; do
   [[ $links = 0 && $place = $device && -z ${gone[$inode]} ]] && gone[$inode]=1 && (( deleted += blocks ))
 done < <(timeout -s KILL %(seconds)d stat -L -c '%%h %%d %%i %%b' "${open[@]}")
 [[ $own && $all =~ ^[0-9]+ ]] && echo disk $(( BASH_REMATCH + (deleted - own) / 2 )) || echo disk )
 """
-"""Starts the measurement. It prints `memory KIB`, `files COUNT`, `waited MICROSECONDS` and last `disk KIB` to the descriptor `usage`."""
+"""Starts the measurement. It prints `memory KIB`, `files COUNT`, `ran` and `waited` in microseconds, and last `disk KIB`
+to the descriptor `usage`."""
 
 READ = '[ -n "$usage" ] || echo disk; while read -t 0 -u $usage && read -r -u $usage line; do echo "$line"; done 2>&-'
 """Prints the lines that have arrived, without waiting for more. If the shell was replaced, prints `disk`, which ends the wait."""
@@ -75,6 +76,5 @@ async def measure(node: RunningNode) -> Usage:
         await node.remote.run(END)
     found = {name: int(number) for name, number in re.findall(r"(?m)^(\w+) (\d{1,15})$", printed)}
     memory, disk = (found[name] * 1024 if name in found else None for name in ("memory", "disk"))
-    return Usage(
-        memory, disk, found.get("files"), exits, found["waited"] * 1000 if "waited" in found else None
-    )
+    ran, waited = (found[name] * 1000 if name in found else None for name in ("ran", "waited"))
+    return Usage(memory, disk, found.get("files"), exits, ran, waited)

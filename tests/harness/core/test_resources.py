@@ -84,6 +84,7 @@ def test_a_leaking_process_is_measured_also_while_it_is_paused_and_shared_pages_
     assert (leaked.files - first.files, round((leaked.disk - first.disk) / MB)) == (50, 3)
     assert leaked.memory - MB < forked.memory < leaked.memory + 10 * MB
     assert forked.files == 2 * leaked.files
+    assert leaked.ran_ns > first.ran_ns and leaked.waited_ns >= first.waited_ns
     assert dead == Usage(disk=leaked.disk)
 
 
