@@ -6,6 +6,7 @@ import signal
 import pytest
 from browser import browser, page
 from hypothesis import settings
+from hypothesis.internal.conjecture import providers
 from webhooks import webhook
 from worlds import lent, play, stage
 
@@ -17,6 +18,10 @@ __all__ = ["browser", "lent", "page", "play", "stage", "webhook"]  # fixtures fo
 # A test must not fail because the machine is slow, so Hypothesis gets no deadline.
 settings.register_profile("sunder", deadline=None, derandomize=not FRESH)
 settings.load_profile("sunder")
+if not FRESH:
+    # Hypothesis also draws constants from the imported modules. Its examples would then depend on which tests a worker
+    # happened to run before. It has no setting for this.
+    pytest.MonkeyPatch().setattr(providers, "is_local_module_file", lambda path: False)
 
 # Shells start background commands with Ctrl-C ignored, and some tests send it.
 signal.signal(signal.SIGINT, signal.default_int_handler)

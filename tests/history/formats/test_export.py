@@ -13,6 +13,7 @@ from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid
 from sunder.harness.plugins.formats import export
 from sunder.history.formats import catalog
+from sunder.history.formats.data_types import DATA_TYPES
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
@@ -50,7 +51,9 @@ def test_an_exported_register_gets_the_same_verdict(history: History) -> None:
 @given(element_histories())
 def test_an_exported_set_gets_the_same_verdict(history: History) -> None:
     events = [e for e in history.events if e.process not in ("nemesis", "probe") and e.f != "remove"]
-    history = History(Header(guarantees={"set_full": {"reads": "all", "unread": "valid"}}), events)
+    # Jepsen's files state no guarantee, so take the one that sunder assumes for them.
+    parameters = dict(DATA_TYPES["set-full"].parameters)
+    history = History(Header(guarantees={"set_full": parameters}), events)
     assume(history.client and not any(o.parent is not None for o in history.client))
     assume(all(o.invoke.value is not None for o in history.select("add")))
     keys = {o.key for o in history.client}
