@@ -26,6 +26,8 @@ class Suite:
     """Options of pytest."""
     prefix: str = ""
     """Shell words before `pytest`, such as variables."""
+    repeats: bool = False
+    """Whether these tests belong to an earlier part, and run here once more."""
 
     def selects(self, file: str, markers: Collection[str]) -> bool:
         """Whether a test with these markers, in a file relative to the repository, is one of these tests."""
@@ -109,6 +111,12 @@ NIGHT = (
         Suite("nightly", options="--dist worksteal"),
         "actionlint compose tools drivers debuggers",
         minutes_max=120,
+    ),
+    Part(
+        "firefox",
+        "the reports and the pages of campaigns, in Firefox",
+        Suite("browser", "tests/harness", prefix='PYTHONPATH="$CI_CACHE/playwright-1.64"', repeats=True),
+        "firefox",
     ),
     Part(
         "suites",

@@ -1,7 +1,7 @@
 """A plugin for pytest: `--part` selects the tests of a part of CI."""
 
 import pytest
-from parts import PARTS, find_part
+from parts import PARTS, Part, find_part
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -15,11 +15,11 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     if config.option.part:
-        items[:] = [test for test in items if name_part(test) == config.option.part]
+        items[:] = [test for test in items if runs_in(PARTS[config.option.part], test)]
 
 
-def name_part(test: pytest.Item) -> str:
-    part = find_part(test.nodeid.partition("::")[0], [marker.name for marker in test.iter_markers()])
-    if part is None:
+def runs_in(part: Part, test: pytest.Item) -> bool:
+    file, markers = test.nodeid.partition("::")[0], [marker.name for marker in test.iter_markers()]
+    if (first := find_part(file, markers)) is None:
         raise pytest.UsageError(f"No part runs {test.nodeid}: change its markers, or .ci/parts.py.")
-    return part.name
+    return part.tests.selects(file, markers) if part.tests and part.tests.repeats else part is first

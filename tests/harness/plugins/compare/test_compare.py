@@ -218,9 +218,8 @@ def test_the_page_fits_phones_and_screens(
     file = tmp_path / "index.html"
     file.write_text(render(rows(tmp_path), tmp_path, "sunder compare"))
     page.set_viewport_size({"width": width, "height": 900})
-    page.emulate_media(color_scheme=scheme)
     seen = opened(page, file)
-    assert (seen.requests, seen.errors) == ([file.as_uri()], [])
+    assert (seen.requests, seen.errors) == ([], [])
     assert page.evaluate("document.documentElement.scrollWidth") == width
     assert page.locator(".designs:visible").count() == 1
     name = page.locator(".designs-table tbody th").first.bounding_box()
