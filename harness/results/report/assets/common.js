@@ -12,6 +12,7 @@ const withNoun = (number, one, many = `${one}s`) => `${number.toLocaleString("en
 
 // Reads the data of the page, which is compressed JSON.
 async function inflate(text) {
-  const packed = Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  const bytes = atob(text), packed = new Uint8Array(bytes.length);
+  for (let i = 0; i < bytes.length; i++) packed[i] = bytes.charCodeAt(i); // many times faster than Uint8Array.from
   return new Response(new Blob([packed]).stream().pipeThrough(new DecompressionStream("deflate"))).json();
 }

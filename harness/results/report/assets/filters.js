@@ -7,14 +7,14 @@ const SUGGESTED_MAX = 100;
 function parseSearch(run, text) {
   const events = [];
   const words = text.replace(/\bevent\s*(\d+)/gi, (_, number) => { events.push(+number); return ""; }).split(/\s+/).filter(Boolean);
-  const patterns = words.map((word) => new RegExp(`(?<![\\w-])${word.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&")}(?![\\w-])`, "i"));
-  return (i) => {
-    if (!events.every((line) => line === run.line[i] || line === run.line[i] + run.lines[i])) return false;
-    if (!patterns.length) return true;
-    const [asked, answer] = run.texts[i];
-    const said = [TYPE_NAMES[run.type[i]], asked, answer, ...["f", "key", "node", "error"].map((name) => run.words[name][run[name][i]])].join(" ");
-    return patterns.every((each) => each.test(said));
-  };
+  const columns = [[run.type, TYPE_NAMES], ...["f", "key", "node", "error"].map((name) => [run[name], run.words[name]])];
+  const tests = words.map((word) => {
+    const pattern = new RegExp(`(?<![\\w-])${word.replace(/[$()*+.?[\\\]^{|}]/g, "\\$&")}(?![\\w-])`, "i");
+    // Many operations share a name, so each name is searched only once.
+    const found = columns.map(([codes, names]) => [codes, names.map((name) => pattern.test(name ?? ""))]).filter(([, has]) => has.includes(true));
+    return (i) => found.some(([codes, has]) => has[codes[i]]) || pattern.test(run.texts[i][0]) || pattern.test(run.texts[i][1]);
+  });
+  return (i) => events.every((line) => line === run.line[i] || line === run.line[i] + run.lines[i]) && tests.every((test) => test(i));
 }
 
 // Returns the fields of the filters, and a function that sets `run.hidden` to what they leave out.
