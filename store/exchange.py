@@ -231,6 +231,7 @@ class Exchange:
         cause = "anti-entropy" if self._node.ring.state.phase == "settled" else "transfer"
         self.replica.changes.source = source
         for key, record in items:
+            self.replica.changes.incoming = record
             future = self.replica.join(key, record, cause)
             if future is not None:
                 durable[future] = None

@@ -133,6 +133,7 @@ class Node:
         if src not in known:
             raise BadMessage(f"{src!r} is not a member of the ring")
         self.replica.changes.source = type(message).__name__, src
+        self.replica.changes.incoming = message.record if type(message) is Write else b""
         if self.gossip.heard_from(src):
             self.hints.retry_now(src)
             self.anti_entropy.compare_now(src)

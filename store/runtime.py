@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 
+from sunder.store.changes import RecentSteps
 from sunder.store.invariants import Invariant
 from sunder.store.steps import Step
 
@@ -139,7 +140,12 @@ class Runtime(Protocol):
         ...
 
     def note(self, step: Step) -> None:
-        """Reports a step in the life of a key. The simulator keeps it for the report. Real nodes ignore it."""
+        """Reports a step in the life of a key, for the report of a failed run."""
+        ...
+
+    @property
+    def steps(self) -> RecentSteps | None:
+        """The latest of these steps. None if they go into a capture instead."""
         ...
 
     def halt(self, reason: str) -> None:

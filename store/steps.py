@@ -1,7 +1,7 @@
 """The steps in the life of a key, which a node reports at once (`Runtime.note`).
 
-Real nodes ignore them. The simulator adds them to its capture, so that a report can follow a value from node to node
-(harness/explain/life/). A field `record` of the type `bytes` is encoded, and empty for no record.
+The simulator adds them to its capture, and real nodes remember the latest ones (store/changes.py). So a report can follow
+a value from node to node (harness/explain/life/). A field `record` of the type `bytes` is encoded, and empty for no record.
 """
 
 from __future__ import annotations

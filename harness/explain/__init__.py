@@ -6,13 +6,12 @@ lines, starts and exits. Code in this package refers to an event by its index in
 
 explanation    the whole page, as data and as text
 decisive       chooses the analysis that finds the decisive event, by the kind of failure
-  copies       a lost or stale write: the acknowledgement with too few copies, or the event that left too few
+  life         a wrong value: the versions of its key, what each replica held, and the event that went wrong
   answers      a wrong answer: the node that produced it
   crashes      a crash or an alarm: its own process, and what a fault did to its files
   outages      no service: the silent node, and the errors that repeat
-  life         a key of the built-in store: its versions, what each replica held, and the step that went wrong
-  replicas     the same for a user's store with siblings, from the writes to its disks
 case           the input (`Case`) and the result (`Finding`) of these analyses
+life_picture   the life of a key, as data and as text
 needs          what experiments have shown (reproduce/experiments.py runs them)
 story          the events around the decisive one, in order of time
 traffic        finds requests and replies in a capture

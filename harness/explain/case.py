@@ -15,7 +15,7 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.core.spec.parts import Diagnostics
-from sunder.harness.explain.life.picture import Life
+from sunder.harness.explain.life_picture import Life
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.explain.traffic import Traffic, shorten
@@ -39,6 +39,8 @@ class Finding:
     node: str = ""
     at_ns: int = 0
     """Where and when the decisive event happened. `node` is empty if no node stands out."""
+    period_ns: tuple[int, int] | None = None
+    """The interval in which the first replica went wrong, if its exact time is unknown."""
     event: int | None = None
     """The decisive event. The page shows the stack of the thread that caused it."""
     is_hang: bool = False
@@ -50,7 +52,9 @@ class Finding:
     lacks: Sequence[str] = ()
     """Sentences that say why the page cannot say more."""
     life: Life | None = None
-    """The versions and replicas of the key, for the built-in store."""
+    """The versions and replicas of the anomaly's key."""
+    has_story: bool = False
+    """Whether the page needs the story although `life` has rows."""
 
 
 class Case:

@@ -19,7 +19,7 @@ from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import decisive, unusual
 from sunder.harness.explain.case import Case, Finding
 from sunder.harness.explain.focus import Focus, Step
-from sunder.harness.explain.life.picture import Life, write_life
+from sunder.harness.explain.life_picture import Life, write_life
 from sunder.harness.explain.needs import Needs
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.harness.explain.run.run_data import RunData
@@ -54,7 +54,7 @@ class Evidence:
     list_steps: Callable[[Focus], Sequence[Step]] = lambda focus: ()
     """Returns the commands that the page suggests for further investigation."""
     polls: Sequence[Event] = field(default=(), kw_only=True)
-    """The changes that real nodes of the built-in store have reported."""
+    """What real nodes have answered to the inspector: their latest steps, or replica reads."""
     stacks: Sequence[Stacks] = ()
     no_stack: str = ""
     """Says why no replay can add a stack."""
@@ -71,6 +71,8 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     node: str
     at_ns: int
     """Where and when the decisive event happened. The node is "" if none stands out."""
+    period_ns: tuple[int, int] | None = None
+    """The interval in which the first replica went wrong, if its exact time is unknown."""
     end_ns: int
     """When the witness ends."""
     clues: list[str]
@@ -87,7 +89,7 @@ class Explanation(msgspec.Struct, frozen=True, kw_only=True):
     """True if `needs` begins with a fault that a control experiment has shown to be necessary."""
     life: Life | None
     story: list[Row]
-    """The events around the decisive one. Empty if `life` has rows, which the page shows instead."""
+    """The events around the decisive one. Empty if the rows of `life` tell it all."""
     unusual: Comparison
     commands: list[Step]
 
@@ -115,6 +117,7 @@ def explain(
         values=case.values,
         node=finding.node,
         at_ns=finding.at_ns,
+        period_ns=finding.period_ns,
         end_ns=case.end_ns,
         clues=[*finding.clues],
         lacks=[*finding.lacks, *([evidence.no_stack] if evidence.no_stack and not taken else ())],
@@ -122,7 +125,7 @@ def explain(
         stacks=taken,
         needs=[each for each in needs.describe(case) if each not in finding.clues] if needs else [],
         needs_fault=bool(needs and needs.needed),
-        life=finding.life and finding.life.select_faults({each.line for each in faults} if needs else None),
+        life=None,
         story=[],
         unusual=comparison,
         commands=[
@@ -131,11 +134,14 @@ def explain(
             )
         ],
     )
-    if not (finding.life and finding.life.rows):
+    if finding.has_story or not (finding.life and finding.life.rows):
         story = Story(case, finding, faults, list_leaders(run, evidence))
         rows_max = max(ROWS_MIN, PAGE_LINES - len([*write_text(found)]) - 1)
         rows = story.list_rows({each.template for each in comparison.kinds}, rows_max)
         found = msgspec.structs.replace(found, story=rows)
+    if finding.life:
+        life = finding.life.select_faults({each.line for each in faults} if needs else None)
+        found = msgspec.structs.replace(found, life=life)
     failures = case.traffic.describe_decoder_failures()  # only now, because the story decodes too
     return msgspec.structs.replace(found, lacks=[*found.lacks, failures]) if failures else found
 
@@ -157,12 +163,15 @@ def find_moment(case: Case, finding: Finding) -> Moment | None:
 def write_text(found: Explanation) -> Iterator[str]:
     """Yields the lines that follow the message, at most PAGE_LINES. The longest parts are cut, but never the stack."""
     kinds = found.unusual.kinds[:KINDS_MAX]
+    life = found.life
+    if life and found.story:  # the story has the same events
+        life = msgspec.structs.replace(life, rows=[]) if life.has_successors else None
     parts = {
         "": found.witness,
         "Clues": [*found.clues, *found.lacks],
         **({found.stacks.title: [*found.stacks.write_lines()]} if found.stacks else {}),
         "What it needs, by experiment": found.needs,
-        **({found.life.title: [*write_life(found.life)]} if found.life else {}),
+        **({life.title: [*write_life(life)]} if life else {}),
         "In order of time": [_write_row(each, found) for each in found.story],
         found.unusual.title: [
             f"{each.count:,} x {join_items(each.nodes, 3)}: {cut(log_lines.flatten(each.example), TEXT_MAX)}"
@@ -177,8 +186,7 @@ def write_text(found: Explanation) -> Iterator[str]:
     for title, size in sizes.items():
         if title:
             yield f"{title}:"
-        is_life = found.life and title == found.life.title
-        lines = write_life(found.life, size) if found.life and is_life else _shorten(parts[title], size)
+        lines = write_life(life, size) if life and title == life.title else _shorten(parts[title], size)
         yield from (f"    {each}" for each in lines)
 
 

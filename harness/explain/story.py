@@ -16,7 +16,7 @@ from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import payloads
 from sunder.harness.explain.case import Case, Finding
 from sunder.harness.explain.crashes import find_start
-from sunder.harness.explain.run.fault_spans import FaultSpan
+from sunder.harness.explain.run.fault_spans import FaultSpan, rank_faults
 from sunder.harness.explain.traffic import name_file, shorten
 from sunder.harness.explain.unusual import CLIENTS, make_template
 from sunder.history.capture import Event
@@ -57,7 +57,8 @@ class Story:
         self, case: Case, finding: Finding, faults: Sequence[FaultSpan], leaders: Sequence[tuple[int, str]]
     ) -> None:
         self._case, self._finding, self._traffic, self._events = case, finding, case.traffic, case.events
-        self._faults, self._leaders = faults[-FAULTS_MAX:], leaders
+        writes_ns = [(o.invoke.time, o.end_ns) for o in (case.write,) if o]
+        self._faults, self._leaders = rank_faults(faults, writes_ns)[:FAULTS_MAX][::-1], leaders
         self._places: dict[tuple[int, str, str], int] = {}
         """The place of each row in the capture, or in the history."""
 
@@ -65,16 +66,16 @@ class Story:
         """Returns the most relevant events in order of time. `unusual` has the templates of the log lines that count as unusual."""
         case, finding = self._case, self._finding
         rare = [*self._list_rare()]
-        decisive = self._list_events([] if finding.event is None else [finding.event])
+        decisive = self.list_events([] if finding.event is None else [finding.event])
         ranked = chain(
             (replace(row, is_decisive=True) for row in decisive),
             self._list_operations(),
             self._list_faults(),
-            self._list_events(finding.events),
+            self.list_events(finding.events),
             self._list_leaders(),
-            self._list_events(self._list_held()),
-            self._list_events(rare),
-            self._list_events(self._list_restarts([*finding.events, *rare])),
+            self.list_events(self._list_held()),
+            self.list_events(rare),
+            self.list_events(self._list_restarts([*finding.events, *rare])),
             self._list_lines(unusual),
         )
         chosen: dict[tuple[int, str, str, str], Row] = {}
@@ -199,7 +200,7 @@ class Story:
             if start is not None and first < start and not is_shown:
                 yield start
 
-    def _list_events(self, places: Iterable[int]) -> Iterator[Row]:
+    def list_events(self, places: Iterable[int]) -> Iterator[Row]:
         for at in places:
             row = self._describe_message(at) if self._events[at].is_message else self._describe_act(at)
             remarks = filter(None, (self._finding.remarks.get(at), row.remark))
@@ -245,6 +246,13 @@ class Story:
                 return replace(row, kind="log", text=self._case.read_line(at))
             case _:
                 return replace(row, kind="note", text=self._traffic.describe(at))
+
+
+def describe_event(case: Case, at: int) -> str:
+    """Says in one line what the node of a captured event does."""
+    [row] = Story(case, Finding(), (), ()).list_events([at])
+    text = shorten(row.text, case.keys, case.values, TEXT_MAX // 2)
+    return f"sends {text} to {row.target}" if row.target else text
 
 
 def _compare_page(events: Sequence[Event], at: int) -> str:

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from sunder.store.api import format_traceback
+from sunder.store.changes import RecentSteps
 from sunder.store.config import Config
 from sunder.store.invariants import Invariant
 from sunder.store.server.disk import RealDisk
@@ -41,6 +42,7 @@ class RealRuntime:
         self.disk = RealDisk(config.directory, loop)
         self.net = RealNetwork(config, loop, self.log)
         self.future = loop.create_future
+        self.steps = RecentSteps()
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop = loop
 
@@ -73,7 +75,7 @@ class RealRuntime:
         pass  # a node cannot see what the others store
 
     def note(self, step: Step) -> None:
-        pass  # `/admin/changes` shows the latest changes
+        self.steps.add(self.clock.mono_ns(), step)
 
     def halt(self, reason: str) -> None:
         self.log(f"ends itself: {reason}")

@@ -66,16 +66,21 @@ class Claim(NamedTuple):
 
 
 def read_claim(page: dict[str, Any]) -> Claim:
-    """Reads the JSON of `sunder explain`. For real nodes, only its first clue may name the decisive event."""
+    """Reads the JSON of `sunder explain`. In older checkouts, only the first clue names the decisive event of real nodes."""
     node, at_ns = page["node"], page["at_ns"]
-    if not node and (clue := re.match(r"At ([\d.]+) s, (\w+) ", "".join(page["clues"][:1]))):
+    if (
+        "period_ns" not in page
+        and not node
+        and (clue := re.match(r"At ([\d.]+) s, (\w+) ", "".join(page["clues"][:1])))
+    ):
         node, at_ns = clue[2], round(float(clue[1]) * 1e9)
     life = page.get("life") or {}
     rows = life.get("rows", [])
     titles = " ".join([life.get("followed", ""), *(each["title"] for each in life.get("boxes", []))])
     values = {*re.findall(r"\w+", titles), *(str(value) for each in rows for value in each["holds"] or ())}
     lines = {each["fault_line"] for each in rows if each["kind"] == "fault"}
-    return Claim(node, at_ns, at_ns, life.get("key"), values, lines)
+    begin_ns, end_ns = page.get("period_ns") or (at_ns, at_ns)
+    return Claim(node, begin_ns, end_ns, life.get("key"), values, lines)
 
 
 def judge(claim: Claim, truth: Truth) -> tuple[str, bool, bool]:

@@ -10,6 +10,7 @@ sunder uses the best means that the database has:
 | none of these                 | one that sees nothing     | only the time until answers agree |
 
 core/rounds/heal_timer.py asks the inspector after each heal. `ledger.py` tells which writes a replica lacks.
+`polls.py` keeps the replica reads for the report of a red run.
 """
 
 from sunder.harness.common.errors import UsageError

@@ -12,6 +12,7 @@ value from after the heal counts as newer than all earlier ones, although a wron
 from collections import OrderedDict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -154,6 +155,11 @@ class Ledger:
             for key, writes in reversed(self._keys.items())
             if any(after_ns < write.acknowledged_ns <= by_ns for write in reversed(writes.values()))
         ]
+
+    def list_latest(self, keys_max: int) -> dict[Any, int]:
+        """Returns the keys with the latest writes, each with the time at which its last write ended, or NEVER."""
+        latest = islice(reversed(self._keys.items()), keys_max)
+        return {key: next(reversed(writes.values())).effective_ns for key, writes in latest if writes}
 
     def find_acknowledged(self, by_ns: int, *, of_all_keys: bool) -> Acknowledged:
         """Returns the writes that were acknowledged by this time. A forgotten write is not among them."""

@@ -7,6 +7,7 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.core.spec.client import has_method
 from sunder.workloads import body
 from sunder.workloads.connection import Definite, Indefinite
@@ -39,8 +40,8 @@ def find_readable_workload(cluster: RunningCluster) -> str:
 class ReplicaReader:
     """Has a connection to each node. Its methods raise UsageError if the client's code is wrong."""
 
-    def __init__(self, cluster: RunningCluster, workload: str) -> None:
-        self._cluster, self._workload = cluster, workload
+    def __init__(self, cluster: RunningCluster, workload: str, polls: Polls | None = None) -> None:
+        self._cluster, self._workload, self._polls = cluster, workload, polls
         self._connections: dict[str, DriverConnection] = {}
         self.errors: dict[str, str] = {}
         """The nodes that did not answer the latest request, each with its error."""
@@ -90,13 +91,17 @@ class ReplicaReader:
 
     async def _read_copy(self, node: str, key: str) -> Copy | None:
         for _ in range(ATTEMPTS):
+            asked_ns = self._cluster.world.now_ns()
             try:
                 stored = await self._connect(node).read_replica(key)
             except (Definite, Indefinite) as problem:
                 self.errors[node] = str(problem)
             else:
                 self.errors.pop(node, None)
-                return Copy(tuple(sorted(map(body.id_of, stored.values), key=str)), stored.truncated)
+                copy = Copy(tuple(sorted(map(body.id_of, stored.values), key=str)), stored.truncated)
+                if self._polls:
+                    self._polls.add(node, key, copy, asked_ns, self._cluster.world.now_ns())
+                return copy
         return None
 
     def _connect(self, node: str) -> DriverConnection:

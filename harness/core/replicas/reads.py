@@ -21,15 +21,19 @@ from sunder.checkers.registers.overwrites import IN_REAL_TIME, UNORDERED
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.inspector import ClientInspector, Promise
 from sunder.harness.core.replicas.ledger import Ledger
+from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.core.replicas.reader import Copy, ReplicaReader
 from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Acknowledged, Backlog, Lag
-from sunder.history.generator import SECOND
+from sunder.history.generator import MS, SECOND
 from sunder.history.recorder import Recorder
 
 BATCH_KEYS = 8
 
 SAMPLE_KEYS = 8
 """So many older keys are read too, because a node that has restarted may have lost them. If it has, all are read."""
+
+WATCH_PAUSE_NS, WATCH_SHARE = 350 * MS, 0.2
+"""The pause between two turns of `watch`. It is longer if the reads would otherwise fill more than this share of the time."""
 
 Copies = dict[str, dict[str, Copy]]
 """What the replicas hold, by key and node."""
@@ -40,20 +44,48 @@ class ReplicaInspector(ClientInspector):
         self, cluster: RunningCluster, recorder: Recorder, promise: Promise, ledger: Ledger, workload: str
     ) -> None:
         super().__init__(cluster, recorder, promise, ledger)
-        self.workload = workload
+        self._workload, self._polls = workload, Polls()
         self._replicas: dict[str, tuple[str, ...]] = {}
         """The replicas of the keys that get final reads."""
         self._quiet: Copies = {}
         self._located: dict[str, tuple[str, ...]] = {}
-        """The replicas of the keys that `read_stored` has read."""
+        """The replicas of the keys that `watch` or `read_stored` has read."""
+
+    def open_reader(self) -> ReplicaReader:
+        return ReplicaReader(self.cluster, self._workload, self._polls)
+
+    async def watch(self, node: str, goes_on: Callable[[], bool]) -> None:
+        """Reads the keys that are changing, so that a report can say when a replica went wrong. Lockstep shows the disks instead."""
+        world = self.cluster.world
+        with closing(self.open_reader()) as reader:
+            while goes_on() and not self.cluster.test.world.deterministic:
+                began_ns = world.now_ns()
+                self.recorder.catch_up()
+                if node not in self.cluster.unusable:
+                    await self._read_node(
+                        reader, node, self._polls.choose_keys(node, self.ledger, self._located)
+                    )
+                # A read that waited for a stopped node has caused no load.
+                busy_ns = 0 if node in reader.errors else world.now_ns() - began_ns
+                end_ns = world.now_ns() + max(WATCH_PAUSE_NS, busy_ns / WATCH_SHARE - busy_ns)
+                while goes_on() and world.now_ns() < end_ns:
+                    await world.sleep(50 * MS)
+
+    def pack_changes(self) -> bytes:
+        return self._polls.pack()
 
     async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Sequence[int | str]] | None:
-        with closing(ReplicaReader(self.cluster, self.workload)) as reader:
-            for key in (key for key in keys if key not in self._located):
-                if (nodes := await reader.find_replicas(key)) is None:
-                    return None
-                self._located[key] = nodes
-            copies = await reader.read({key: [node] for key in keys if node in self._located[key]})
+        with closing(self.open_reader()) as reader:
+            return await self._read_node(reader, node, keys)
+
+    async def _read_node(
+        self, reader: ReplicaReader, node: str, keys: Sequence[str]
+    ) -> Mapping[str, Sequence[int | str]] | None:
+        for key in (key for key in keys if key not in self._located):
+            if (nodes := await reader.find_replicas(key)) is None:
+                return None
+            self._located[key] = nodes
+        copies = await reader.read({key: [node] for key in keys if node in self._located[key]})
         return {key: [*each[node].ids] for key, each in copies.items()} if all(copies.values()) else None
 
     def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
@@ -63,7 +95,7 @@ class ReplicaInspector(ClientInspector):
     async def before_final_reads(self, keys: Sequence[str]) -> None:
         """Records what the replicas hold. For a key that an earlier call has read, the earlier state stays."""
         new: dict[str, tuple[str, ...]] = {}
-        with closing(ReplicaReader(self.cluster, self.workload)) as reader:
+        with closing(self.open_reader()) as reader:
             for key in (key for key in keys if key in self.ledger and key not in self._replicas):
                 if (nodes := await reader.find_replicas(key)) is None:
                     break
@@ -78,7 +110,7 @@ class ReplicaInspector(ClientInspector):
         world = self.cluster.world
         patience_ns = self.cluster.test.recovery_ns if self.promise.must_agree else SECOND
         end_ns, copies, unequal = world.now_ns() + patience_ns, Copies(), self._replicas
-        with closing(ReplicaReader(self.cluster, self.workload)) as reader:
+        with closing(self.open_reader()) as reader:
             while unequal:
                 is_last = world.now_ns() >= end_ns
                 copies |= await reader.read(unequal)
@@ -125,7 +157,7 @@ class _ReplicaBacklog(Backlog):
         super().__init__()
         self._inspector, self._ledger, self._healed_ns = inspector, inspector.ledger, healed_ns
         self._now_ns = inspector.cluster.world.now_ns
-        self._reader = ReplicaReader(inspector.cluster, inspector.workload)
+        self._reader = inspector.open_reader()
         self.nodes = inspector.list_members()
         recent = self._ledger.list_keys(-1 if of_all_keys else self._ledger.agreed_ns, healed_ns)
         if self._ledger.has_rested_since(healed_ns):

@@ -15,6 +15,9 @@ OBSERVE_EVERY_NS = 499_999_999
 observation and a fault had the same time, a replay could change their order.
 """
 
+POLLS_BYTES_MAX = 32 << 20
+"""The memory for what `Inspector.pack_changes` returns. A longer run loses its oldest polls."""
+
 
 @dataclass(frozen=True)
 class Acknowledged:
@@ -160,5 +163,5 @@ class Inspector:
         """Records what the reads have changed."""
 
     def pack_changes(self) -> bytes:
-        """Returns how the records of real nodes have changed, for a red run's report. Only the built-in store has a format for this."""
+        """Returns what polls of the nodes have shown, for a red run's report. Only sunder's own inspectors have a format for this."""
         return b""

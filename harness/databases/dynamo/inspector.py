@@ -9,7 +9,13 @@ from typing import Any
 
 from sunder.harness.common.options import struct_of
 from sunder.harness.core.spec.cluster import Cluster
-from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Acknowledged, Backlog, Inspector
+from sunder.harness.core.spec.inspector import (
+    OBSERVE_EVERY_NS,
+    POLLS_BYTES_MAX,
+    Acknowledged,
+    Backlog,
+    Inspector,
+)
 from sunder.harness.core.spec.parts import Choices, Replication
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.transport import Refused, Silence
@@ -32,7 +38,6 @@ STORED = "stored"
 
 POLL_EVERY_NS = 250_000_000
 
-POLLS_BYTES_MAX = 32 << 20
 OVERLAP_NS = 100_000_000
 """How much further back each poll asks, because a node measures ages from the moment at which the request arrives."""
 
@@ -81,11 +86,11 @@ class DynamoInspector(Inspector):
                 await self._poll_changes(probe)
 
     async def _poll_changes(self, probe: Probe) -> None:
-        """Asks for the node's latest changes, and saves them undecoded. Only a failed run decodes them (explain/life/polls.py)."""
+        """Asks for the node's latest changes, and saves them undecoded. Only a failed run decodes them (explain/life/dynamo/polls.py)."""
         asked_ns = self._world.now_ns()
         age_ns = asked_ns - self._polled_ns.get(probe.node, 0) + OVERLAP_NS
         with suppress(Refused, Silence):
-            report = await probe.encoded_changes(Query(age_ns, None, only_changes=True))
+            report = await probe.encoded_changes(Query(age_ns, None, only_changes=True, with_steps=True))
             self._polled_ns[probe.node], now_ns = asked_ns, self._world.now_ns()
             middle_ns = (asked_ns + now_ns) // 2
             self._polls.add(capture.Event(middle_ns, "note", probe.node, "", report, now_ns, size=age_ns))

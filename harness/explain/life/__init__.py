@@ -1,22 +1,22 @@
-"""The life of a key in the built-in store: its versions, what each replica held, and the event that went wrong.
+"""The life of a key in any database: its versions, what each replica held, and the event that went wrong.
 
-The history says which write replaced which. The steps of the nodes (store/steps.py) say what they stored. A step that
-contradicts the history is a mistake of the store. The page draws each replica as a lane: a timeline of what it held.
+The history says which write replaced which. A source of evidence says what the nodes stored, and all sources say it as
+moments. The decisive event is the first moment that contradicts the history, and never the read that noticed it. If the
+source cannot tell the node or the moment, the result is an interval. The page draws each replica as a lane.
 
 following    puts the parts together, for a red run or for a green one
-subject      finds the key and the write that an anomaly is about
-polls        makes steps from the changes that real nodes have reported
-lanes        replays the steps of that key, and knows what each node held at each moment
-mistakes     asks for the decisive event
-  records    a record that contradicts the history
-  quorums    a confirmation or an acknowledgement that came too early
+trails       finds the key of an anomaly and builds its lanes; subject finds the write
+sources/     turns disk writes and replica reads into moments; dynamo/ does that for the built-in store's change log
+lanes        knows what each node held at each moment
+first_wrong  decides which replica went wrong first; records finds the candidates
+questions    asks for a mistake that has left no wrong record; each answer is a `Mistake`
+  quorums    an acknowledgement with too few copies
   losses     a destroyed copy
   restarts   a change that a restart has undone
   reads      an answer without the write
-  repairs    the last attempts to repair a replica
-disks        follows a record through the files of a node
+  waits      where the time went while a replica was behind
+files        follows copies through the files of a node, for saving (a step of a change log) and durability (any write)
 graph        chooses the versions around the failure
 rows         chooses the moments around the failure
-words        describes a step
-picture      the result, as data and as text
+words        describes a moment
 """

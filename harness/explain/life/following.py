@@ -1,4 +1,4 @@
-"""Follows the key of an anomaly, or the key with the most siblings, through a run of the built-in store."""
+"""Follows the value of an anomaly through any database, and returns the decisive event with the life of its key."""
 
 from __future__ import annotations
 
@@ -6,101 +6,76 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from sunder.checkers.registers.overwrites import order_of
+from sunder.checkers.registers.sessions import Sessions
 from sunder.checkers.registers.version_graph import version_graphs
-from sunder.checkers.verdict import Anomaly
+from sunder.checkers.registry import find_checker
 from sunder.harness.common.wording import plain
-from sunder.harness.databases.dynamo.backlog import PREFIX
-from sunder.harness.explain.life import graph, mistakes
-from sunder.harness.explain.life.lanes import NODES_MAX, Lanes, Trail, list_steps, list_values
-from sunder.harness.explain.life.losses import find_overwrite
-from sunder.harness.explain.life.picture import Life
-from sunder.harness.explain.life.polls import list_changes
-from sunder.harness.explain.life.reads import list_durable_copies
+from sunder.harness.explain import answers
+from sunder.harness.explain.case import Case, Finding
+from sunder.harness.explain.life import durability, graph
+from sunder.harness.explain.life.dynamo.change_log import find_violation, list_differing_keys
+from sunder.harness.explain.life.first_wrong import find_first_wrong
+from sunder.harness.explain.life.lanes import NODES_MAX, Moment, Trail
+from sunder.harness.explain.life.mistake import Mistake
+from sunder.harness.explain.life.questions import explain_violation, find_later_mistake
 from sunder.harness.explain.life.records import find_wrong_item
-from sunder.harness.explain.life.repairs import Mistake
 from sunder.harness.explain.life.rows import Rows
-from sunder.harness.explain.life.subject import Subject, find_subject, list_requests, read_lag
+from sunder.harness.explain.life.sources import copies, has_change_log
+from sunder.harness.explain.life.trails import find_trail
 from sunder.harness.explain.life.words import describe_step
-from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.explain.life_picture import Life
+from sunder.harness.explain.story import describe_event
 from sunder.history.capture import Event
-from sunder.history.history import NEVER, History, Malformed, Operation, TooLarge, Undecidable
-from sunder.history.values import as_mapping
-from sunder.store.steps import Changed, Counted, Started, Violated
+from sunder.history.history import History, Malformed, TooLarge, Undecidable
 
-WRITES_MAX, OPERATIONS_MAX = 100, 100_000
+OPERATIONS_MAX = 100_000
 
-REMEMBERED = (
-    "Real nodes report their changes twice a second. So the lanes lack hints, senders and the last changes before a crash, "
-    "and their times may be off by some milliseconds."
-)
 EQUAL = "By then, the primary replicas had equal records for each key that this run had written: only their hashes differ."
 INCOMPLETE = "The capture lacks a part of this key's life, so no step of it counts as decisive."
 
 
-def follow_failure(
-    run: RunData, anomaly: Anomaly, events: Sequence[Event], polls: Sequence[Event]
-) -> tuple[Life | None, Mistake | None]:
-    """Returns the life of the anomaly's key, and the mistake that explains the anomaly.
-
-    Without a capture (`events`), the mistake names no decisive event. The life then comes from `polls`, the changes
-    that real nodes have reported.
-    """
-    history, proof = run.history, run.proof(anomaly)
-    if not history.header.has_quorums or not proof:
-        return None, None
-    violation = _find_violation(events, proof)
-    claimed = Mistake([], violation[1], "the invariant does not hold") if violation else None
-    try:
-        trail = _find_trail(history, anomaly, proof, events, polls)
-    except Undecidable, Malformed, TooLarge:
-        trail = None
-    if trail is None:
-        is_equal = anomaly.kind == "digests-differ" and events and events[0].at_ns < 0
-        return None, Mistake([EQUAL]) if is_equal and _has_equal_records(events, proof) else claimed
-    faults, lanes, subject = [each for each in run.faults if each.injected], trail.lanes, trail.subject
-    has_all_times = bool(events) and events[0].at_ns < 0 and lanes.known_ns > subject.end_ns
-    is_whole = has_all_times and bool(lanes.moments) and len(history.header.nodes) <= NODES_MAX
-    mistake = mistakes.find_mistake(trail, faults, violation) if is_whole else None
-    if is_whole and subject.write is None:
-        for change in (op for op in proof[::-1] if op.f in ("add", "remove")):
-            mistake = mistake or find_wrong_item(trail, change)
-    if not events:
-        mistake = next(find_overwrite(trail), None)
-    if mistake is None and claimed and violation:
-        mistake = _place_claim(trail, claimed, violation[1])
-    rows = Rows(trail, faults).choose(mistake or Mistake([]))
-    changes = [row for row in rows if row.is_decisive and row.holds] or [row for row in rows if row.holds][
-        -1:
-    ]
-    beside = [value for row in changes for value in row.holds or ()][:3]
-
-    def write_clock(value: Any) -> tuple[str, str]:
-        moment, version = lanes.first_records.get(value, (None, None))
-        if not (moment and version and moment.record.clock):
-            return "", ""
-        # If steps are missing, the first known record with a value may be a much later one.
-        is_first = is_whole or (version.actor, version.counter) in (each[:2] for each in moment.record.clock)
-        whole_clock = lanes.write_clock(moment.record) if is_first else ""
-        return lanes.write_dot(version.actor, version.counter), whole_clock
-
-    involved = {*lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
-    life = Life(
-        key=plain(subject.graph.key, 40),
-        followed=subject.name,
-        versions=len(subject.graph.puts) + len(subject.graph.deletes),
-        boxes=graph.draw_failure(history, subject, anomaly, write_clock, beside),
-        nodes=[node for node in history.header.nodes if node in involved] if rows else [],
-        primaries=lanes.primaries,
-        rows=rows,
-        unknown="" if is_whole or not lanes.moments else INCOMPLETE if events else REMEMBERED,
+def follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
+    """`polls` has what real nodes have answered to the inspector."""
+    has_steps = has_change_log(case)
+    blames_replica = not has_steps and _has_wrong_replica(case)
+    answer = Finding(node="" if blames_replica else case.anomaly.node, at_ns=case.end_ns)
+    if case.wrong and not blames_replica:
+        answer = answers.find(case)
+    search = (
+        copies.search(case, case.write, answer.at_ns)
+        if case.write and case.events and not has_steps
+        else None
     )
-    is_empty = not rows and len(life.boxes) < 2  # one version alone shows nothing
-    return None if is_empty else life, mistake
+    trail = find_trail(case, polls, search and search.ledger)
+    is_judged = bool(trail and _is_whole(case, trail) and (has_steps or blames_replica))
+    mistake = find_first_wrong(trail, case.faults) if trail and is_judged else None
+    if search and (found := _ask_files(case, search, answer, mistake)):
+        if found.event is not None:
+            return _add_life(case, trail, found)
+        answer = found
+    mistake = mistake or _ask_questions(case, trail if is_judged else None, trail)
+    life = trail and _draw(case, trail, mistake or Mistake([]))
+    if mistake or (has_steps and life and life.rows):
+        answer = _locate(case, mistake or Mistake([]))
+    is_explained = answer.event is not None or not (has_steps or blames_replica)
+    return replace(
+        answer,
+        life=life,
+        lacks=[life.unknown] if life and life.unknown and not is_explained else answer.lacks,
+    )
+
+
+def _ask_files(case: Case, search: copies.Search, answer: Finding, wrong: Mistake | None) -> Finding | None:
+    """Follows the write through the files. If a replica is known to be `wrong`, that can only add the exact event."""
+    if wrong is None or not isinstance(wrong.decisive, Moment):
+        return durability.find(case, search, answer)
+    return wrong.period_ns and durability.find_destruction(case, search, wrong.decisive.node, wrong.period_ns)
 
 
 def follow_siblings(history: History) -> Life | None:
     """Returns the versions around the reply with the most siblings. None if no reply has two, or the history is large."""
-    if not history.header.has_quorums or len(history) > OPERATIONS_MAX or history.is_excerpt:
+    if len(history) > OPERATIONS_MAX or history.is_excerpt or history.once(order_of) != "causal":
         return None
     try:
         graphs = version_graphs(history).values()
@@ -117,100 +92,117 @@ def follow_siblings(history: History) -> Life | None:
     )
 
 
-def _find_violation(events: Sequence[Event], proof: Sequence[Operation]) -> tuple[str, int] | None:
-    """If the proof has a broken invariant, returns its kind and the event index of its `Violated` step."""
-    for probe in (op for op in proof if op.f == "invariant"):
-        if (kind := as_mapping(probe.value).get("kind")) == "low-horizon":
-            continue  # the simulator checks this while a node claims something else
-        for place, event, step in list_steps(events, b"Violated"):
-            if isinstance(step, Violated) and step.kind == kind and event.at_ns == probe.invoke.time:
-                return step.kind, place
-    return None
-
-
-def _place_claim(trail: Trail, claimed: Mistake, place: int) -> Mistake:
-    """Points the mistake at the key's step in which the node claimed the invariant, if there is one. Both have the same stack."""
-    event = trail.lanes.events[place]
-    own = [e for e in trail.moments if e.node == event.node and e.at_ns == event.at_ns and e.place < place]
-    if not own:
-        return replace(claimed, others={place: "relies on an invariant"})
-    said = f"At that moment, {event.node} {describe_step(trail, own[-1])}."
-    return replace(claimed, clues=[said], event=own[-1].place)
-
-
-def _find_trail(
-    history: History,
-    anomaly: Anomaly,
-    proof: Sequence[Operation],
-    events: Sequence[Event],
-    polls: Sequence[Event],
-) -> Trail | None:
-    graphs, lag = version_graphs(history), read_lag(proof)
-    end_ns = max((op.end_ns for op in proof if op.f == "invariant"), default=max(op.end_ns for op in proof))
-    key, lacking, before_ns = anomaly.key, "", NEVER
-    if lag and lag.last:
-        key, lacking = lag.last.key, lag.last.node
-        before_ns, end_ns = lag.began_ns, lag.began_ns + lag.lower_ns - 1
-    elif key is None and anomaly.kind in ("digests-differ", "slow"):
-        key = next((each for each in _list_differing_keys(events, end_ns) if each in graphs), None)
-    if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
-        return None
-    lanes = Lanes(history, key, events or list_changes(polls, f"{PREFIX}{key}"), is_exact=bool(events))
-    subject = find_subject(graphs[key], anomaly, list_requests(history, proof), end_ns)
-    # A broken invariant names all values of a record.
-    if subject.write and any(op.f == "invariant" for op in proof):
-        puts = [op for op in proof[::-1] if op.f == "put"]
-        trails = (Trail(lanes, replace(subject, write=each)) for each in puts or [subject.write])
-        return min(trails, key=lambda each: len(list_durable_copies(each, end_ns)))
-    if subject.write is None and (anomaly.key is None or any(op.f == "replica" for op in proof)):
-        subject = _find_lacked_write(lanes, replace(subject, lacking=lacking), before_ns)
-    return Trail(lanes, subject)
-
-
-def _find_lacked_write(lanes: Lanes, subject: Subject, before_ns: int) -> Subject:
-    """Returns the subject for a write that ended by `before_ns`, and that one replica has but another lacks."""
-    own, state = subject.graph, lanes.find_state(subject.end_ns)
-    writes = [
-        op
-        for op in (*own.puts.values(), *own.deletes)
-        if op.possible and op.end_ns <= min(before_ns, subject.end_ns)
-    ]
-    for write in sorted(writes, key=lambda op: (op.type != "ok", -op.index))[:WRITES_MAX]:
-        replaced = own.closure(own.covers(write))
-        for node in [subject.lacking] if subject.lacking else lanes.primaries:
-            if node not in state:
-                continue
-            old = next((each for each in list_values(state[node].record) if each in replaced), None)
-            if write.f == "delete" and old is None:
-                old = next(iter(own.covers(write)), None)
-            seen = subject.seen if subject.seen and subject.seen.node == node else None
-            trail = Trail(lanes, replace(subject, write=write, old=old, lacking=node, seen=seen))
-            if trail.list_copies(state) and not trail.has(state[node].record):
-                return trail.subject
-    return subject
-
-
-def _has_equal_records(events: Sequence[Event], proof: Sequence[Operation]) -> bool:
-    has_steps = any(each.kind == "step" for each in events)
-    return has_steps and not _list_differing_keys(events, max(op.end_ns for op in proof))
-
-
-def _list_differing_keys(events: Sequence[Event], end_ns: int) -> list[str]:
-    """Returns the keys whose primary replicas differ, the one with the oldest last change first."""
-    records: dict[bytes, dict[str, bytes]] = {}
-    primaries: dict[bytes, Sequence[str]] = {}
-    for _, event, step in list_steps(events):
-        if event.at_ns > end_ns:
-            break
-        if isinstance(step, Counted):
-            primaries[step.key] = step.primaries
-        elif isinstance(step, Changed | Started):
-            changed = step.records if isinstance(step, Started) else {step.key: step.record}
-            for key, record in changed.items():
-                records[key] = records.pop(key, {}) | {event.node: record}
-    differing = (
-        key
-        for key, held in records.items()
-        if len({held.get(node, b"") for node in primaries.get(key, held)}) > 1
+def _has_wrong_replica(case: Case) -> bool:
+    """Whether the anomaly says that replicas hold wrong data. Then the read that has noticed it is not to blame."""
+    history = case.run.history
+    if history.header.guarantees.get("lost_writes") == "causal":
+        return case.anomaly.checker != Sessions.name
+    is_ordered = history.header.guarantees.keys() & {"linearizability", "sequential"}
+    is_about_state = (
+        case.anomaly.checker == "lost_writes" or find_checker(case.anomaly.checker).subject == "replicas"
     )
-    return [key.decode(errors="replace").removeprefix(PREFIX) for key in differing]
+    return is_about_state and not is_ordered and bool(history.select_observations("replica"))
+
+
+def _is_whole(case: Case, trail: Trail) -> bool:
+    """Whether the lanes have enough to blame a node."""
+    lanes = trail.lanes
+    if not lanes.moments or lanes.known_ns <= trail.subject.end_ns or lanes.source.name == "copies":
+        return False
+    has_beginning = lanes.source.name != "steps" or case.events[0].at_ns < 0
+    has_replicas = lanes.source.is_change_log or bool(lanes.primaries)
+    return has_beginning and has_replicas and len(lanes.history.header.nodes) <= NODES_MAX
+
+
+def _ask_questions(case: Case, judged: Trail | None, trail: Trail | None) -> Mistake | None:
+    """Finds a mistake that has left no wrong record. `judged` is the trail if it is whole."""
+    proof, events = case.run.proof(case.anomaly), () if case.is_partial else case.events
+    violation, found = find_violation(events, proof), None
+    if judged and judged.subject.write is None:
+        changes = (op for op in proof[::-1] if op.f in ("add", "remove"))
+        found = next(filter(None, (find_wrong_item(judged, each) for each in changes)), None)
+    elif judged and violation:
+        found = next(explain_violation(judged, case.faults, *violation), None)
+    elif judged:
+        found = find_later_mistake(judged, case.faults)
+    if violation and not found:
+        return _blame_claim(trail, violation[1])
+    is_complete = events and events[0].at_ns < 0 and has_change_log(case)
+    if trail is None and case.anomaly.kind == "digests-differ" and is_complete:
+        return None if list_differing_keys(events, max(op.end_ns for op in proof)) else Mistake([EQUAL])
+    return found
+
+
+def _blame_claim(trail: Trail | None, at: int) -> Mistake:
+    """Blames the key's step in which the node claimed a broken invariant, if there is one. Both have the same stack."""
+    mark = "the invariant does not hold"
+    if trail is None:
+        return Mistake([], at, mark)
+    event = trail.lanes.events[at]
+    own = [e for e in trail.moments if (e.node, e.at_ns) == (event.node, event.at_ns) and (e.event or 0) < at]
+    if not own:
+        return Mistake([], at, mark, {at: "relies on an invariant"})
+    return Mistake([f"At that moment, {event.node} {describe_step(trail, own[-1])}."], own[-1], mark)
+
+
+def _locate(case: Case, mistake: Mistake) -> Finding:
+    place, period_ns = mistake.decisive, mistake.period_ns
+    events = (each.event if isinstance(each, Moment) else each for each in mistake.others)
+    others = [each for each in events if each is not None]
+    if place is None:
+        return Finding(clues=mistake.clues, at_ns=case.end_ns, period_ns=period_ns)
+    if not isinstance(place, Moment):
+        return case.blame(place, mistake.clues, others)
+    if place.event is None:
+        period_ns = period_ns or (place.earliest_ns, place.latest_ns)
+    return Finding(
+        clues=mistake.clues,
+        node=place.node,
+        at_ns=place.at_ns,
+        event=place.event,
+        period_ns=period_ns,
+        events=others,
+    )
+
+
+def _add_life(case: Case, trail: Trail | None, found: Finding) -> Finding:
+    """Draws the lanes around an event that only the files or messages have shown. The story tells it in more detail."""
+    assert found.event is not None, found
+    mistake = Mistake([], found.event, others={found.event: describe_event(case, found.event)})
+    return replace(found, life=trail and _draw(case, trail, mistake), has_story=True)
+
+
+def _draw(case: Case, trail: Trail, mistake: Mistake) -> Life | None:
+    history, lanes, subject = case.run.history, trail.lanes, trail.subject
+    rows, fault_lines = Rows(trail, case.faults, mistake).choose() if lanes.moments else ([], [])
+    changes = [row for row in rows if row.holds]
+    center = [row for row in changes if row.is_decisive] or changes[-1:]
+    beside = [value for row in center for value in row.holds or ()][:3]
+    is_cut = lanes.source.name == "steps" and bool(lanes.moments) and not _is_whole(case, trail)
+
+    def write_clock(value: Any) -> tuple[str, str]:
+        moment, version = lanes.first_records.get(value, (None, None))
+        if not (moment and version and version.dot and moment.record.clock):
+            return "", ""
+        # If steps are missing, the first known record with a value may be a much later one.
+        is_first = (moment.event is not None and not is_cut) or version.dot in moment.record.clock
+        return lanes.write_dot(version.dot), lanes.write_clock(moment.record) if is_first else ""
+
+    involved = {*lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
+    life = Life(
+        key=plain(subject.graph.key, 40),
+        followed=subject.name,
+        versions=len(subject.graph.puts) + len(subject.graph.deletes),
+        boxes=graph.draw_failure(history, subject, case.anomaly, write_clock, beside),
+        nodes=[node for node in history.header.nodes if node in involved] if rows else [],
+        primaries=lanes.primaries,
+        rows=rows,
+        fault_lines=fault_lines,
+        unknown=INCOMPLETE
+        if is_cut
+        else lanes.source.lacks
+        if lanes.moments or not lanes.source.is_change_log
+        else "",
+    )
+    has_graph = len(life.boxes) > 1 and (lanes.keeps_siblings or lanes.source.is_change_log)
+    return life if rows or has_graph else None  # one version alone shows nothing

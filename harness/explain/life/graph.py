@@ -9,8 +9,8 @@ from typing import Any
 from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import plain, seconds
-from sunder.harness.explain.life.picture import Box
 from sunder.harness.explain.life.subject import Subject, list_shown
+from sunder.harness.explain.life_picture import Box
 from sunder.history.history import History, Operation
 
 VERSIONS_MAX, SHOWN_MAX = 7, 3

@@ -1,58 +1,114 @@
-"""Replays the recorded steps of one key, to compute what each node held at each moment. A node's timeline is its lane."""
+"""What each node held of one key at each moment. A node's timeline is its lane.
+
+Each source of evidence says this in the same terms, as far as it can. A change log knows dots, clocks, hints and
+quorums. Writes to a disk and replica reads show only the values.
+"""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property
 from string import ascii_lowercase
-from typing import Any, NamedTuple
-
-import msgspec
+from typing import Any, Literal, NamedTuple
 
 from sunder.checkers.registers.overwrites import order_of
 from sunder.harness.common.wording import join_items, plain
-from sunder.harness.databases.dynamo.backlog import PREFIX
-from sunder.harness.explain.life.picture import Copy
 from sunder.harness.explain.life.subject import Subject, may_be_removed
+from sunder.harness.explain.life_picture import Copy
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, History
-from sunder.store import steps, versions
-from sunder.store.steps import AnyStep, Changed, Counted, HintDropped, HintStored, Replied, Started, Violated
-from sunder.store.versions import EMPTY, Record, Version
 from sunder.timeline.observations import find_primaries
-from sunder.workloads.body import id_of
 
-MOMENTS_MAX, HINTS_MAX, NODES_MAX = 30_000, 500, 12
-"""The replay stops after MOMENTS_MAX steps, or when a node has over HINTS_MAX hints for the key. It covers NODES_MAX nodes."""
+MOMENTS_MAX, HINTS_MAX, NODES_MAX = 40_000, 500, 12
+"""The lanes end after MOMENTS_MAX moments, or when a node has over HINTS_MAX hints for the key. They cover NODES_MAX nodes."""
 VALUES_MAX, ENTRIES_MAX = 4, 6
 
-_ID = re.compile(rb'{"id":(\d{1,18})[,}]')
+TOMBSTONE = "tombstone"
+
+Dot = tuple[int, int]
+"""An actor and its counter."""
+
+
+class Version(NamedTuple):
+    name: int | str
+    """The id of the value, or TOMBSTONE."""
+    dot: Dot | None = None
+    wall_ns: int = 0
+    expires_ns: int | None = None
+    content: bytes = b""
+    """In a change log, the value. In a file of an unknown format, the bytes before it, which usually have its dot."""
+
+
+class Record(NamedTuple):
+    """What a replica knows about a key."""
+
+    versions: tuple[Version, ...] = ()
+    clock: tuple[Dot, ...] = ()
+    is_truncated: bool = False
+    dropped: frozenset[Any] = frozenset()
+    """If the source shows no clocks: the values that the node has held earlier, and no longer holds."""
+
+    @property
+    def values(self) -> list[int | str]:
+        return [each.name for each in self.versions if each.name != TOMBSTONE]
+
+
+EMPTY = Record()
+
+Hints = tuple[tuple[str, Record], ...]
+"""Pairs of a target node and a record."""
 
 
 class Held(NamedTuple):
-    """What one node stores for a key: its own record, and its hints as pairs of target node and record."""
+    """What one node stores for a key."""
 
     record: Record = EMPTY
-    hints: tuple[tuple[str, Record], ...] = ()
+    hints: Hints = ()
+
+    def shows(self, value: Any) -> bool:
+        return any(value in each.values for each in (self.record, *(hint for _, hint in self.hints)))
+
+
+Change = Literal["change", "start", "sighting", "disk write", "disk loss"]
+"""A node gets a record in a step, or from its log. Or sunder finds it there later, or sees it on the disk."""
+Kind = Literal[Change, "hint", "hint deleted", "message", "quorum", "merge", "acknowledgement", "response"]
 
 
 @dataclass(frozen=True, eq=False)
 class Moment:
-    """One step of a node, with what all nodes held before and after it.
+    """One thing that a node has done with the key."""
 
-    `place` is the index of the step's event. `before` and `after` omit the nodes whose state is unknown.
-    """
-
-    place: int
     at_ns: int
     node: str
-    step: AnyStep
+    kind: Kind
     record: Record
-    before: Mapping[str, Held]
-    after: Mapping[str, Held]
+    event: int | None = None
+    """Its index in the capture. None if a poll or a read has shown it."""
+    error_ns: int = 0
+    """By how much `at_ns` may be off."""
+    unseen_ns: int = 0
+    """For how long before `at_ns` nothing had shown the node's record."""
+    cause: str = ""
+    message: str = ""
+    sender: str = ""
+    """The purpose of a change, such as "read repair", and the message that the node was handling or sending."""
+    target: str = ""
+    """The node for which a hint or a message is meant."""
+    hints: Hints = ()
+    """After a start, all hints."""
+    answers: Mapping[str, Record] = field(default_factory=dict[str, Record])
+    confirmed: Sequence[str] = ()
+    needed: int = 0
+    primaries: Sequence[str] = ()
+    """What a coordinator has merged for a read, or counted for a write."""
+    stored: bytes = b""
+    """The bytes with which the node's files store this."""
+    place: int = 0
+    """Its position among the moments."""
+    before: Mapping[str, Held] = field(default_factory=dict[str, Held])
+    after: Mapping[str, Held] = field(default_factory=dict[str, Held])
+    """What all nodes held. `Lanes` adds this, and omits the nodes whose state is unknown."""
 
     @property
     def was(self) -> Held:
@@ -62,116 +118,121 @@ class Moment:
     def now(self) -> Held:
         return self.after.get(self.node, Held())
 
+    @property
+    def is_change(self) -> bool:
+        return self.kind in ("change", "start", "sighting", "disk write", "disk loss")
 
-def list_steps(events: Sequence[Event], part: bytes = b"") -> Iterator[tuple[int, Event, AnyStep]]:
-    """Yields the steps whose encoding contains `part`, and all `Started` steps. Skips steps that cannot be decoded."""
-    for place, event in enumerate(events):
-        if event.kind == "step" and (part in event.content or event.content[2:9] == b"Started"):
-            with suppress(msgspec.DecodeError, RecursionError, ValueError):
-                yield place, event, steps.decode(event.content)
+    @property
+    def earliest_ns(self) -> int:
+        return self.at_ns - self.error_ns - (self.unseen_ns if self.kind == "sighting" else 0)
 
+    @property
+    def latest_ns(self) -> int:
+        return self.at_ns + self.error_ns
 
-def decode(encoded: bytes) -> Record:
-    """Decodes a record. Returns the empty record if the bytes are empty or damaged."""
-    try:
-        return versions.decode(encoded) if encoded else EMPTY
-    except msgspec.DecodeError, RecursionError:
-        return EMPTY
-
-
-def name_version(version: Version) -> int | str:
-    """Returns the id of a version's value, or "tombstone". Real nodes report only the first bytes of a value."""
-    if version.deleted:
-        return "tombstone"
-    return int(found[1]) if (found := _ID.match(version.body)) else id_of(version.body)
+    def may_precede(self, other: Moment) -> bool:
+        is_unclear = self.node != other.node and self.earliest_ns < other.latest_ns
+        return self.place < other.place or is_unclear
 
 
-def list_values(record: Record) -> list[int | str]:
-    return [name_version(each) for each in record.versions if not each.deleted]
+@dataclass(frozen=True)
+class Source:
+    """What one kind of evidence shows of a key."""
+
+    name: Literal["steps", "polls", "records", "copies", "replica reads"]
+    """sources/__init__.py describes them."""
+    moments: Iterable[Moment]
+    gaps: Sequence[tuple[str, int, int]] = ()
+    """The periods in which a change log lacks the steps of a node."""
+    replicas: Sequence[str] = ()
+    """The nodes that must keep the key, if the history does not name them."""
+    lacks: str = ""
+    """Says what this source cannot show."""
+
+    @property
+    def is_change_log(self) -> bool:
+        return self.name in ("steps", "polls")
 
 
 class Lanes:
-    """The moments of one key, in order."""
+    """The moments of one key, in order. `events` is the capture of the run."""
 
-    def __init__(self, history: History, key: Any, events: Sequence[Event], *, is_exact: bool) -> None:
-        self.is_exact = is_exact
-        """False if the steps come from polls of real nodes, and not from a capture."""
-        self.history, self.events = history, events
-        self.key = f"{PREFIX}{key}".encode(errors="replace")
-        self.is_lww = history.once(order_of).startswith("lww")
-        self.token_ranges = 0
+    def __init__(self, history: History, key: Any, events: Sequence[Event], source: Source) -> None:
+        self.history, self.events, self.source = history, events, source
+        self.keeps_siblings = history.once(order_of) == "causal"
         self.known_ns = NEVER
         """The time until which the moments are complete."""
         self.moments = [*self._replay()]
-        counted = (each.step.primaries for each in self.moments[::-1] if isinstance(each.step, Counted))
-        primaries = find_primaries(history).get(key) or next(counted, ())
+        views = [each.primaries for each in self.moments if each.primaries]
+        primaries = find_primaries(history).get(key) or (views[-1] if views else source.replicas)
         self.primaries = [node for node in history.header.nodes[:NODES_MAX] if node in primaries]
-        actors = dict.fromkeys(version.actor for each in self.moments for version in each.record.versions)
+        dots = (version.dot for each in self.moments for version in each.record.versions)
+        actors = dict.fromkeys(dot[0] for dot in dots if dot)
         self._letters = (
             dict(zip(actors, ascii_lowercase, strict=False)) if len(actors) <= len(ascii_lowercase) else {}
         )
 
     def _replay(self) -> Iterator[Moment]:
-        state, count, nodes = dict[str, Held](), 0, self.history.header.nodes[:NODES_MAX]
-        for place, event, step in list_steps(self.events, self.key):
-            if event.node not in nodes or isinstance(step, Violated):
-                continue
-            if isinstance(step, Started):
-                self.token_ranges = step.token_ranges
-                # A restart of a node without a known state means that the capture has lost its beginning.
-                if event.node not in state and event.at_ns >= 0:
-                    continue
-            elif step.key != self.key:
-                continue
-            held, record = self._apply(state.get(event.node, Held()), step)
-            if (count := count + 1) > MOMENTS_MAX or len(held.hints) > HINTS_MAX:
-                self.known_ns = event.at_ns
+        state, nodes = dict[str, Held](), self.history.header.nodes[:NODES_MAX]
+        for place, moment in enumerate(each for each in self.source.moments if each.node in nodes):
+            held = self._apply(state.get(moment.node, Held()), moment)
+            if place >= MOMENTS_MAX or len(held.hints) > HINTS_MAX:
+                self.known_ns = moment.at_ns
                 return
-            is_known = event.node in state or isinstance(step, Started | Changed)
-            before, state = state, {**state, event.node: held} if is_known else state
-            yield Moment(place, event.at_ns, event.node, step, record, before, state)
+            before = state
+            if moment.node in state or moment.is_change:
+                state = {**state, moment.node: held}
+            record = held.record if moment.is_change else moment.record
+            yield replace(moment, record=record, place=place, before=before, after=state)
 
-    def _apply(self, held: Held, step: AnyStep) -> tuple[Held, Record]:
-        """Returns what a node has after a step, and the record of the step."""
-        if isinstance(step, Started):
-            record = decode(step.records[self.key]) if self.key in step.records else held.record
-            hints = tuple((target, decode(hint)) for target, key, hint in step.hints if key == self.key)
-            return Held(record, hints), record
-        assert not isinstance(step, Violated), step
-        record = step.record if isinstance(step, Replied) else decode(step.record)
-        if isinstance(step, Changed):
-            return Held(record, held.hints), record
-        if isinstance(step, HintStored):
-            return Held(held.record, (*held.hints, (step.target, record))), record
-        if isinstance(step, HintDropped) and (step.target, record) in held.hints:
-            at = held.hints.index((step.target, record))
-            return Held(held.record, held.hints[:at] + held.hints[at + 1 :]), record
-        return held, record
+    def _apply(self, held: Held, moment: Moment) -> Held:
+        record, hint = moment.record, (moment.target, moment.record)
+        if moment.is_change:
+            if not self.source.is_change_log:
+                record = record._replace(
+                    dropped=held.record.dropped.union(held.record.values).difference(record.values)
+                )
+            return Held(record, moment.hints if moment.kind == "start" else held.hints)
+        if moment.kind == "hint":
+            return Held(held.record, (*held.hints, hint))
+        if moment.kind == "hint deleted" and hint in held.hints:
+            at = held.hints.index(hint)
+            return Held(held.record, held.hints[:at] + held.hints[at + 1 :])
+        return held
 
     def find_state(self, at_ns: int) -> Mapping[str, Held]:
         return next((each.after for each in self.moments[::-1] if each.at_ns <= at_ns), dict[str, Held]())
+
+    def has_all_steps(self, nodes: Iterable[str], begin_ns: int, end_ns: int) -> bool:
+        """Whether the lanes show all that these nodes have done in a period."""
+        own = {*nodes}
+        gaps = (node in own and a <= end_ns and begin_ns <= b for node, a, b in self.source.gaps)
+        return self.source.is_change_log and not any(gaps)
 
     @cached_property
     def first_records(self) -> dict[Any, tuple[Moment, Version]]:
         """The first moment with each value, and its version."""
         found: dict[Any, tuple[Moment, Version]] = {}
-        for moment in self.moments:
+        for moment in sorted(self.moments, key=lambda each: each.kind == "message"):
             for version in moment.record.versions:
-                if not version.deleted:
-                    found.setdefault(name_version(version), (moment, version))
+                if version.name != TOMBSTONE:
+                    found.setdefault(version.name, (moment, version))
         return found
+
+    def find_dot(self, value: Any) -> Dot | None:
+        return self.first_records[value][1].dot if value in self.first_records else None
 
     def write_clock(self, record: Record) -> str:
         """Returns a vector clock, as in `{a:2 b:1}`. Actors get letters in order of time, unless they are too many."""
-        entries = [self.write_dot(actor, counter) for actor, counter, _ in record.clock[: 10 * ENTRIES_MAX]]
+        entries = [*map(self.write_dot, record.clock[: 10 * ENTRIES_MAX])]
         entries.sort(key=lambda each: (each.index(":"), each))
         return (
             f"{{{' '.join(entries[:ENTRIES_MAX])}{' …' if entries[ENTRIES_MAX:] else ''}}}" if entries else ""
         )
 
-    def write_dot(self, actor: int, counter: int) -> str:
+    def write_dot(self, dot: Dot) -> str:
         high, low = divmod(len(self._letters), len(ascii_lowercase))
-        return f"{self._letters.setdefault(actor, ascii_lowercase[low] * (high + 1))}:{counter}"
+        return f"{self._letters.setdefault(dot[0], ascii_lowercase[low] * (high + 1))}:{dot[1]}"
 
 
 class Trail:
@@ -185,34 +246,38 @@ class Trail:
 
     def _has(self, record: Record) -> bool:
         """Whether a record has the write, or a later one that may replace it."""
-        write, graph, values = self.subject.write, self.graph, list_values(record)
-        if write is None or not record.versions:
+        write, graph, value = self.subject.write, self.graph, self.subject.value
+        if write is None or not (record.versions or record.dropped):
             return False
-        if self.subject.value in values:
+        if value in record.values:
             return True
-        if self.lanes.is_lww:
+        if not self.lanes.keeps_siblings:
             return self._wins(record)
         if write.f == "delete":
-            return self.subject.old not in values and self.covers(record, self.subject.old)
-        is_removed = may_be_removed(graph, self.subject.value) and self.covers(record, self.subject.value)
-        return is_removed or bool(graph.descent.find_replaced([self.subject.value], values))
+            return self.subject.old not in record.values and self.covers(record, self.subject.old)
+        is_removed = may_be_removed(graph, value) and self.covers(record, value)
+        return is_removed or bool(graph.descent.find_replaced([value], record.values))
 
     def _wins(self, record: Record) -> bool:
-        """Whether a record of the mode `lww` has a later timestamp than the write, and is not certainly older."""
-        write, [newest, *_] = self.subject.write, record.versions
+        """Whether a record without siblings is not certainly older than the write, and has no earlier timestamp."""
+        write = self.subject.write
         assert write is not None
+        if not self.lanes.source.is_change_log:  # neither timestamps nor tombstones are visible
+            rivals = [self.graph.puts[each] for each in record.values if each in self.graph.puts]
+            return any(each.end > write.index for each in (rivals if record.values else self.graph.deletes))
+        newest = record.versions[0]
+        is_deleted = newest.name == TOMBSTONE
         rival = self.version or self.lanes.first_records.get(self.subject.old, (None, None))[1]
-        if rival is None or (newest.wall_ns < rival.wall_ns and not (newest.deleted and write.f == "delete")):
+        if rival is None or (newest.wall_ns < rival.wall_ns and not (is_deleted and write.f == "delete")):
             return False
-        put = self.graph.puts.get(name_version(newest))
-        return newest.deleted or (put is not None and put.end > write.index and newest != rival)
+        put = self.graph.puts.get(newest.name)
+        return is_deleted or (put is not None and put.end > write.index and newest != rival)
 
     def covers(self, record: Record, value: Any) -> bool:
-        """Whether the vector clock of a record covers the dot of a value."""
-        _, version = self.lanes.first_records.get(value, (None, None))
-        return (
-            version is not None and versions.counters(record.clock).get(version.actor, 0) >= version.counter
-        )
+        """Whether a record knows of a value: its vector clock covers the value's dot, or it has dropped the value."""
+        if dot := self.lanes.find_dot(value):
+            return any(actor == dot[0] and counter >= dot[1] for actor, counter in record.clock)
+        return value in record.dropped
 
     def find_copy(self, held: Held) -> Copy | None:
         if self.has(held.record):
@@ -224,8 +289,8 @@ class Trail:
 
     def is_gain(self, moment: Moment) -> bool:
         """Whether this step gives the node the write: in its record, or in its first hint with the write for some target."""
-        if isinstance(step := moment.step, HintStored):
-            return self.has(moment.record) and not self.is_hinted(moment.was, step.target)
+        if moment.kind == "hint":
+            return self.has(moment.record) and not self.is_hinted(moment.was, moment.target)
         return self.has(moment.now.record) and not self.has(moment.was.record)
 
     def is_loss(self, moment: Moment) -> bool:
@@ -233,8 +298,8 @@ class Trail:
         was, now = moment.was, moment.now
         if self.has(was.record) and not self.has(now.record):
             # A truncated clock cannot show that a delete has covered the value.
-            return not (now.record.truncated and may_be_removed(self.graph, self.subject.value))
-        if not isinstance(moment.step, HintDropped | Started):
+            return not (now.record.is_truncated and may_be_removed(self.graph, self.subject.value))
+        if moment.kind not in ("hint deleted", "start"):
             return False
         targets = {target for target, _ in was.hints}
         return any(self.is_hinted(was, target) and not self.is_hinted(now, target) for target in targets)
@@ -242,33 +307,18 @@ class Trail:
     def is_hinted(self, held: Held, target: str) -> bool:
         return any(each == target and self.has(hint) for each, hint in held.hints[::-1])
 
+    @cached_property
+    def has_moved(self) -> bool:
+        """Whether the primary replicas may have changed in this run."""
+        views = ({*each.primaries} for each in self.moments if each.primaries)
+        is_planned = "membership" in self.lanes.history.header.families
+        return is_planned or any(each != {*self.lanes.primaries} for each in views)
+
     def write_record(self, record: Record) -> str:
         return f"{self.write_values(record)} {self.lanes.write_clock(record)}".rstrip()
 
     def write_values(self, record: Record) -> str:
-        names = [name_version(each) for each in record.versions]
+        names = [each.name for each in record.versions]
         if len(names) > VALUES_MAX:
-            names.sort(key=lambda each: each not in (self.subject.value, self.subject.old))
+            names = self.subject.sort(names)
         return join_items([plain(each, 20) for each in names], VALUES_MAX) or "nothing"
-
-
-def describe_cause(moment: Moment, *, is_exact: bool) -> str:
-    """Says why a node has changed a record or stored a hint, as in `after Write from n3 (handoff)`."""
-    step = moment.step
-    if isinstance(step, Started):
-        return "after recovery from its log"
-    if not isinstance(step, Changed | HintStored):
-        return ""
-    cause = step.cause if isinstance(step, Changed) else "write"
-    purpose = {"hint": "handoff", "read": "read repair", "removal": "the reaper", "write": "", None: ""}.get(
-        cause, cause
-    )
-    if not moment.record.versions and cause == "transfer":
-        return ""
-    if step.source is not None:
-        return f"after {plain(step.source[0], 20)} from {plain(step.source[1], 20)}{f' ({purpose})' if purpose else ''}"
-    if purpose:
-        return f"by {purpose}"
-    if not (isinstance(step, Changed) and cause):
-        return ""
-    return "as the coordinator" if is_exact else "after a write"

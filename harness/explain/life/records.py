@@ -1,204 +1,178 @@
-"""Finds the first record that contradicts the history, such as one whose clock covers a write that nobody has seen."""
+"""Finds the records that contradict the history, such as one whose clock covers a write that nobody has seen.
+
+A replica that has not yet heard of a write is behind, but not wrong. It is wrong if it has a value twice, keeps a value
+that it knows to be replaced, or drops one that nothing has replaced. A change log also shows wrong dots and clocks.
+"""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
-from itertools import islice
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
 
 import msgspec
 
 from sunder.harness.common.wording import clock, items, plain
-from sunder.harness.explain.life import repairs
-from sunder.harness.explain.life.lanes import Moment, Trail, decode, list_values, name_version
-from sunder.harness.explain.life.repairs import Mistake
+from sunder.harness.explain.life.lanes import Dot, Moment, Record, Trail, Version
+from sunder.harness.explain.life.mistake import Mistake
+from sunder.harness.explain.life.restarts import find_crash, may_lose
 from sunder.harness.explain.life.subject import may_be_removed
-from sunder.harness.explain.life.words import describe_inputs, describe_moment
+from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping
-from sunder.store.steps import Changed, Merged, Replied, Started
-from sunder.store.versions import Version
 
 
-def list_wrong_records(trail: Trail) -> Iterator[Mistake]:
+class Wrong(NamedTuple):
+    """A moment with a wrong record. `reason` is a sentence, and `others` are earlier moments that it mentions."""
+
+    moment: Moment
+    reason: str
+    mark: str
+    others: Sequence[Moment] = ()
+    is_merged: bool = True
+    """Whether the record comes from the node's earlier record and a message, so that these may explain it."""
+
+
+def list_wrong_records(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Wrong]:
+    """Yields the moments of each kind of wrong record, in order. So the first of all may come late."""
+    subject, lanes = trail.subject, trail.lanes
+    if subject.write and not subject.write.possible:
+        said = f"But its client was told that {subject.name} had failed."
+        refused = _list_lasting(trail, lambda record: subject.value in record.values)
+        yield from (Wrong(each, said, "the put is refused", is_merged=False) for each in refused)
+    if lanes.source.is_change_log and lanes.keeps_siblings:
+        yield from _find_reused_dot(trail)
+        yield from _find_short_clock(trail)
+        yield from _find_false_cover(trail)
+    elif lanes.source.is_change_log:
+        yield from _find_older_timestamp(trail)
+    yield from _find_false_sibling(trail)
+    yield from _find_overwrite(trail, faults)
+    yield from _find_hidden_value(trail)
+
+
+def _list_lasting(trail: Trail, is_wrong: Callable[[Record], object]) -> list[Moment]:
+    """Returns the moments with a wrong record.
+
+    Without a change log, only a replica counts, and only a state that lasts. A hint, a record that two writes have cut
+    in half, and a late answer can all look wrong for a moment.
+    """
+    if trail.lanes.source.is_change_log:
+        return [each for each in trail.moments if is_wrong(each.record)]
+    right = {each.node: each.place for each in trail.moments if not is_wrong(each.record)}
+    return [e for e in trail.moments if e.node in trail.lanes.primaries and e.place > right.get(e.node, -1)]
+
+
+def _find_false_sibling(trail: Trail) -> Iterator[Wrong]:
+    """Finds a record that has a value twice, or beside a write that has replaced it."""
+    old, descent = trail.subject.old, trail.graph.descent
+    if old is None:
+        return
+    for moment in _list_lasting(trail, lambda record: old in record.values):
+        values = moment.record.values
+        if values.count(old) > 1:
+            yield Wrong(moment, f"No earlier record has {old} twice.", f"doubles {old}")
+        elif not moment.record.is_truncated and descent.find_replaced([old], values):
+            new = next(each for each in values if descent(each, old))
+            said = f"This is the first record that has {old} beside {new}, which had replaced it."
+            yield Wrong(moment, said, f"keeps {old}")
+
+
+def _find_overwrite(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Wrong]:
+    """Finds a replica that had the write, and no longer has it. losses.py judges removals and restarts in a change log."""
     subject = trail.subject
-    if subject.write and not subject.write.possible and trail.first_record:
-        said = f"{describe_moment(trail, trail.first_record)}, although its client was told that {subject.name} had failed."
-        yield Mistake([said], trail.first_record.place, "the put is refused")
-    questions = (
-        (_find_older_timestamp,)
-        if trail.lanes.is_lww
-        else (_find_reused_dot, _find_short_clock, _find_false_cover)
-    )
-    for question in (*questions, _find_false_sibling, _find_hidden_value):
-        yield from islice(question(trail), 1)
+    for each in filter(trail.is_loss, _list_lasting(trail, lambda record: not trail.has(record))):
+        is_overwrite = each.kind == "change" and each.record.versions
+        is_seen = each.kind in ("sighting", "disk write") and (each.record.versions or not trail.has_moved)
+        if not (is_overwrite or is_seen):
+            continue
+        said = f"So it loses {subject.name}."
+        if crash := find_crash(faults, each):
+            if may_lose(trail, each, faults):
+                continue
+            said = f"So it has lost {subject.name}, perhaps in its restart after `{crash.label}`."
+        yield Wrong(
+            each, said, f"loses {subject.value}" if subject.value is not None else f"takes {subject.old} back"
+        )
 
 
-def _find_reused_dot(trail: Trail) -> Iterator[Mistake]:
+def _find_reused_dot(trail: Trail) -> Iterator[Wrong]:
     """Finds a value with two dots, or a dot with two values."""
     followed = {trail.subject.value, trail.subject.old}
-    owners, dots = dict[tuple[int, int], tuple[Any, Moment]](), dict[Any, tuple[int, int]]()
+    owners, dots = dict[Dot, tuple[Any, Moment]](), dict[Any, Dot]()
     for moment in trail.moments:
-        for version in moment.record.versions:
-            name, dot = name_version(version), (version.actor, version.counter)
+        for name, dot in ((each.name, each.dot) for each in moment.record.versions if each.dot):
             owner, first = owners.setdefault(dot, (name, moment))
             if owner != name and followed & {owner, name}:
-                written = trail.lanes.write_dot(*dot)
-                said = f"{describe_moment(trail, moment)}. It gave {name} the dot {written}"
-                said += f", which {first.node} had given to {owner} at {clock(first.at_ns)}."
-                starts = [
-                    e.place
-                    for e in trail.moments
-                    if isinstance(e.step, Started)
-                    and e.node == moment.node
-                    and first.place < e.place < moment.place
-                ]
+                written = trail.lanes.write_dot(dot)
+                said = f"It gave {name} the dot {written}, which {first.node} had given to {owner} at {clock(first.at_ns)}."
+                between = trail.moments[first.place : moment.place]
+                starts = [each for each in between if (each.kind, each.node) == ("start", moment.node)]
                 said += f" In between, {moment.node} had restarted." if starts else ""
-                yield Mistake(
-                    [said],
-                    moment.place,
-                    f"reuses the dot {written}",
-                    dict.fromkeys([first.place, *starts[-1:]], ""),
-                )
+                yield Wrong(moment, said, f"reuses the dot {written}", [first, *starts[-1:]], is_merged=False)
             if name in followed and dots.setdefault(name, dot) != dot:
-                first_record = trail.lanes.first_records[name][0]
-                said = f"{describe_moment(trail, moment)}. So one request was carried out twice: "
-                said += f"{first_record.node} had written {name} at {clock(first_record.at_ns)}."
-                yield Mistake([said], moment.place, f"writes {name} again")
+                first = trail.lanes.first_records[name][0]
+                said = f"So one request was carried out twice: {first.node} had written {name} at {clock(first.at_ns)}."
+                yield Wrong(moment, said, f"writes {name} again", is_merged=False)
 
 
-def _find_short_clock(trail: Trail) -> Iterator[Mistake]:
+def _find_short_clock(trail: Trail) -> Iterator[Wrong]:
     """Finds a clock that does not cover a value of its own record, or that has forgotten a replaced value."""
+    dots = {e: dot for e in (trail.subject.value, trail.subject.old) if (dot := trail.lanes.find_dot(e))}
     for moment in trail.moments:
-        step, record = moment.step, moment.record
-        inputs = (
-            [*map(decode, step.answers.values())]
-            if isinstance(step, Merged)
-            else [moment.was.record]
-            if isinstance(step, Changed)
-            else []
-        )
-        for value in (
-            each for each in (trail.subject.value, trail.subject.old) if each in trail.lanes.first_records
-        ):
-            if not record.clock or trail.covers(record, value):
-                continue
-            version = trail.lanes.first_records[value][1]
-            dot = f"the dot {trail.lanes.write_dot(version.actor, version.counter)} of {value}"
-            if value in list_values(record):
-                yield _blame(
-                    trail,
-                    moment,
-                    f"This clock does not cover {dot}, which is in the record.",
-                    f"the clock lacks {value}",
-                )
-            elif (
-                not record.truncated
-                and not trail.has(moment.was.record) > trail.has(record)
-                and any(trail.covers(each, value) for each in inputs)
-            ):
-                yield _blame(
-                    trail,
-                    moment,
-                    f"This clock does not cover {dot}, although a clock from which it was made did.",
-                    f"forgets {value}",
+        record = moment.record
+        inputs = [moment.was.record] if moment.kind == "change" else moment.answers.values()
+        for value in (each for each in dots if record.clock and not trail.covers(record, each)):
+            said = f"This clock does not cover the dot {trail.lanes.write_dot(dots[value])} of {value}"
+            is_loss = trail.has(moment.was.record) and not trail.has(record)
+            if value in record.values:
+                yield Wrong(moment, f"{said}, which is in the record.", f"the clock lacks {value}")
+            elif not (record.is_truncated or is_loss) and any(trail.covers(each, value) for each in inputs):
+                yield Wrong(
+                    moment, f"{said}, although a clock from which it was made did.", f"forgets {value}"
                 )
 
 
-def _find_false_cover(trail: Trail) -> Iterator[Mistake]:
+def _find_false_cover(trail: Trail) -> Iterator[Wrong]:
     """Finds a record whose clock covers the write, although nothing in it has replaced the write."""
-    value, version, first_record = trail.subject.value, trail.version, trail.first_record
-    if version is None or first_record is None:
+    value, first_record = trail.subject.value, trail.first_record
+    if first_record is None or (dot := trail.lanes.find_dot(value)) is None:
         return
-    for moment in (each for each in trail.moments if each.place > first_record.place):
+    said = f"This clock covers the dot {trail.lanes.write_dot(dot)} of {trail.subject.name}, but no write in the record had seen {value}."
+    for moment in trail.moments[first_record.place :]:
         if trail.covers(moment.record, value) and not trail.has(moment.record):
-            dot = trail.lanes.write_dot(version.actor, version.counter)
-            said = f"This clock covers the dot {dot} of {trail.subject.name}, but no write in the record had seen {value}."
-            yield _blame(trail, moment, said, f"{'loses' if trail.is_loss(moment) else 'covers'} {value}")
+            yield Wrong(moment, said, f"{'loses' if trail.is_loss(moment) else 'covers'} {value}")
 
 
-def _find_false_sibling(trail: Trail) -> Iterator[Mistake]:
-    """Finds a record with a value, and with a write that has replaced it."""
-    old, descent = trail.subject.old, trail.graph.descent
-    for moment in trail.moments if old is not None else ():
-        values = list_values(moment.record)
-        if old in values and not moment.record.truncated and descent.find_replaced([old], values):
-            new = next(each for each in values if descent(each, old))
-            yield _blame(
-                trail,
-                moment,
-                f"This is the first record that has {old} beside {new}, which had replaced it.",
-                f"keeps {old}",
-            )
-
-
-def _blame(trail: Trail, moment: Moment, reason: str, mark: str) -> Mistake:
-    """Blames a node for a wrong record. If the record first appeared in a message to that node, blames the sender instead."""
-    source, lanes = getattr(moment.step, "source", None), trail.lanes
-    is_new = not any(each.record == moment.record for each in trail.moments if each.place < moment.place)
-    for sent in (
-        repairs.list_messages(lanes.events, range(moment.place), lanes.key) if source and is_new else ()
-    ):
-        if sent.event.target == moment.node and moment.record in repairs.list_records(trail, sent.message):
-            did = f"sends {type(sent.message).__name__} with {trail.write_record(moment.record)} to {moment.node}"
-            said = f"At {clock(sent.event.at_ns)}, {sent.event.node} {did}. No node had held this record. {reason}"
-            merges = [
-                e.place
-                for e in trail.moments
-                if isinstance(e.step, Merged) and e.node == sent.event.node and e.place < sent.place
-            ]
-            return Mistake(
-                [said],
-                sent.place,
-                "a wrong record",
-                {sent.place: did, **dict.fromkeys([moment.place, *merges[-1:]], "")},
-            )
-    return Mistake(
-        [f"{describe_moment(trail, moment)}. {reason} {describe_inputs(trail, moment)}".rstrip()],
-        moment.place,
-        mark,
-    )
-
-
-def _find_hidden_value(trail: Trail) -> Iterator[Mistake]:
+def _find_hidden_value(trail: Trail) -> Iterator[Wrong]:
     """Finds a response that lacks a value of the record from which it was made."""
     value, version = trail.subject.value, trail.version
     if version is None or may_be_removed(trail.graph, value):
         return
-    replies = [e for e in trail.moments if isinstance(e.step, Replied) and not e.step.is_write]
-    times = [each.at_ns for each in replies]
-    for get, shown in (
-        (each.op, each.ids) for each in trail.graph.replies if each.op.f == "get" and value not in each.ids
-    ):
-        during = replies[bisect_left(times, get.invoke.time) : bisect_right(times, get.end_ns)]
+    responses = [each for each in trail.moments if each.kind == "response"]
+    times = [each.at_ns for each in responses]
+    for get, shown in ((e.op, e.ids) for e in trail.graph.replies if e.op.f == "get" and value not in e.ids):
+        during = responses[bisect_left(times, get.invoke.time) : bisect_right(times, get.end_ns)]
         own = [each for each in during if each.node == get.node]
-        if (
-            own
-            and get.end_ns <= trail.subject.end_ns
-            and all(value in list_values(each.record) for each in own)
-        ):
-            said = f"{describe_moment(trail, own[-1])}. But its response shows {plain([*shown], 40) or 'no value'}, without {value}."
-            if version.end is not False:
-                said += f" That value has a time to live of {(version.end - version.wall_ns) / 1e9:g} s, although its put asked for none."
-            yield Mistake([said], own[-1].place, f"the response lacks {value}")
+        if own and get.end_ns <= trail.subject.end_ns and all(value in each.record.values for each in own):
+            said = f"But its response shows {plain([*shown], 40) or 'no value'}, without {value}."
+            if version.expires_ns is not None:
+                seconds = (version.expires_ns - version.wall_ns) / 1e9
+                said += f" That value has a time to live of {seconds:g} s, although its put asked for none."
+            yield Wrong(own[-1], said, f"the response lacks {value}", is_merged=False)
 
 
-def _find_older_timestamp(trail: Trail) -> Iterator[Mistake]:
+def _find_older_timestamp(trail: Trail) -> Iterator[Wrong]:
     """Finds a write that has got an older timestamp than the record which it replaced on its coordinator."""
     followed = {trail.subject.value, trail.subject.old}
-    for moment in trail.moments:
-        step, pair = moment.step, (*moment.was.record.versions[:1], *moment.record.versions[:1])
-        is_own = isinstance(step, Changed) and step.source is None and step.cause == "write"
-        if (
-            is_own
-            and len(pair) == 2
-            and pair[1].wall_ns < pair[0].wall_ns
-            and followed & {*map(name_version, pair)}
-        ):
-            old, early_ms = name_version(pair[0]), (pair[0].wall_ns - pair[1].wall_ns) / 1e6
-            said = f"{describe_moment(trail, moment)}. Its timestamp is {early_ms:,.0f} ms older than that of {old}, which it replaced."
-            yield Mistake([said], moment.place, f"is older than {old}")
+    for moment in (each for each in trail.moments if each.cause == "write" and not each.message):
+        for old, new in zip(moment.was.record.versions[:1], moment.record.versions[:1], strict=False):
+            if new.wall_ns < old.wall_ns and followed & {old.name, new.name}:
+                early_ms = (old.wall_ns - new.wall_ns) / 1e6
+                said = (
+                    f"Its timestamp is {early_ms:,.0f} ms older than that of {old.name}, which it replaced."
+                )
+                yield Wrong(moment, said, f"is older than {old.name}", is_merged=False)
 
 
 def find_wrong_item(trail: Trail, change: Operation) -> Mistake | None:
@@ -219,14 +193,14 @@ def find_wrong_item(trail: Trail, change: Operation) -> Mistake | None:
                 f"{plain([*graph.contexts[value]], 40)}, which came after the {change.f} in put {own}. "
                 "So look at how clients merge siblings."
             )
-            return Mistake([said], others={moment.place: ""})
+            return Mistake([said], others={moment: ""})
     return None
 
 
 def _has_item(version: Version, item: Any) -> bool | None:
     """Whether a cart or a set shows an item. None if it cannot be read."""
     try:
-        content = as_mapping(msgspec.json.decode(version.body))
+        content = as_mapping(msgspec.json.decode(version.content))
     except msgspec.DecodeError, RecursionError, ValueError:
         return None
     having = {name for name, each in content.items() if item in (items(each) or ())}

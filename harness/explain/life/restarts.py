@@ -4,15 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from sunder.checkers.dynamo.restarts import SYNC_NS
 from sunder.harness.common.wording import clock
-from sunder.harness.explain.life import disks
+from sunder.harness.explain.life import saving
 from sunder.harness.explain.life.lanes import Moment, Trail
-from sunder.harness.explain.life.repairs import Mistake
+from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.run.fault_spans import FaultSpan
-from sunder.store.steps import Changed, HintStored
+from sunder.history.history import NEVER
 
 DESTRUCTIVE = ("wipe", "rollback", "rot", "damage")
 """The faults that destroy durable data."""
+
+
+def find_crash(faults: Sequence[FaultSpan], moment: Moment) -> FaultSpan | None:
+    """Returns the first fault that has ended the node's process while nothing showed its record."""
+    crashes = (each for each in faults if each.family in ("kill", "power") or each.fault in DESTRUCTIVE)
+    own = (each for each in crashes if moment.node in each.effects and each.requested_ns <= moment.at_ns)
+    since_ns = moment.at_ns - moment.unseen_ns
+    found = (each for each in own if max(each.find_last_ns(moment.node), each.verified_ns or 0) >= since_ns)
+    return next(found, None) if moment.unseen_ns else None
+
+
+def may_lose(trail: Trail, loss: Moment, faults: Sequence[FaultSpan]) -> bool:
+    """Whether a crash before `loss` explains it: the node had only just got the write, or a fault has damaged its files."""
+    crash = find_crash(faults, loss)
+    gain = next(
+        each for each in trail.moments[loss.place :: -1] if each.node == loss.node and trail.is_gain(each)
+    )
+    return bool(crash and (crash.start_ns < gain.at_ns + SYNC_NS or list_damages(faults, loss, gain.at_ns)))
 
 
 def explain_restart(
@@ -26,7 +45,7 @@ def explain_restart(
     stored = _find_forgotten(trail, start)
     if stored is None or (not must_keep and list_damages(faults, start, stored.at_ns)):
         return
-    saved, events = disks.follow_saving(trail.lanes, stored), trail.lanes.events
+    saved, events = saving.follow(trail.lanes, stored), trail.lanes.events
     said = f"{start.node} restarted at {clock(start.at_ns)} without {_name(trail, stored)}"
     if saved.write is None or saved.sync is None:
         fate = (
@@ -34,34 +53,32 @@ def explain_restart(
             if saved.write is None
             else f"synced {events[saved.write].target} after writing it"
         )
-        if must_keep or disks.has_synced_later(trail.lanes, stored, start):
+        if must_keep or saving.has_synced_later(trail.lanes, stored, start):
             said += f". It had stored that at {clock(stored.at_ns)}, but had never {fate}."
-            yield Mistake([said], stored.place, "never durable", {start.place: ""})
+            yield Mistake([said], stored, "never durable", {start: ""})
         return
     file = events[saved.write].target
     said += f", which it had synced to {file} at {clock(saved.synced_ns)}."
     reason, place, mark, text = _explain_files(trail, stored, start, faults)
     yield Mistake(
-        [f"{said} {reason}"], place, mark, {saved.sync: f"syncs {file} with it", start.place: "", place: text}
+        [f"{said} {reason}"], place, mark, {saved.sync: f"syncs {file} with it", start: "", place: text}
     )
 
 
 def _find_forgotten(trail: Trail, start: Moment) -> Moment | None:
     """Returns the step whose effect the restart has undone: the last change of the record, or the storing of a hint."""
-    own = [each for each in trail.moments[::-1] if each.node == start.node and each.place < start.place]
+    own = [each for each in trail.moments[: start.place][::-1] if each.node == start.node]
     was, now = start.was, start.now
-    changed = next(
-        (e for e in own if isinstance(e.step, Changed) and e.record == was.record != now.record), None
-    )
+    changed = next((e for e in own if e.kind == "change" and e.record == was.record != now.record), None)
     missing = {*was.hints} - {*now.hints}
-    hints = (e for e in own if isinstance(e.step, HintStored) and (e.step.target, e.record) in missing)
+    hints = (each for each in own if each.kind == "hint" and (each.target, each.record) in missing)
     hinted = next((each for each in hints if trail.has(each.record)), None)
     return changed if changed and (trail.has(changed.record) or not hinted) else hinted
 
 
 def _name(trail: Trail, stored: Moment) -> str:
-    if isinstance(stored.step, HintStored):
-        return f"its hint for {stored.step.target} with {trail.subject.name}"
+    if stored.kind == "hint":
+        return f"its hint for {stored.target} with {trail.subject.name}"
     return (
         f"its record {trail.write_record(stored.record)}"
         if stored.record.versions
@@ -71,28 +88,28 @@ def _name(trail: Trail, stored: Moment) -> str:
 
 def _explain_files(
     trail: Trail, stored: Moment, start: Moment, faults: Sequence[FaultSpan]
-) -> tuple[str, int, str, str]:
-    """Explains how a synced change was lost. Returns a sentence, and the index, mark and row text of the event to blame."""
-    events = trail.lanes.events
-    files, destroyed = disks.follow_files(trail.lanes, stored, start)
-    if destroyed is not None:
-        event = events[destroyed]
+) -> tuple[str, Place, str, str]:
+    """Explains how a synced change was lost. Returns a sentence, and the place, mark and row text of the event to blame."""
+    events, files = trail.lanes.events, saving.follow_to_restart(trail.lanes, stored, start)
+    if files.destroyed != NEVER:
+        event = events[files.destroyed]
         old = event.content.decode(errors="replace")
         verb = {"rename": f"renames {old} over", "unlink": "deletes"}.get(event.kind, "truncates")
         said = (
             f"At {clock(event.at_ns)}, it {verb} {event.target}. It had copied that change to no other file."
         )
-        return said, destroyed, "the last file with it", f"{verb} {event.target}"
+        return said, files.destroyed, "the last file with it", f"{verb} {event.target}"
+    paths = {each.path for each in files.copies if each.destroyed == NEVER}
     cuts = (e.verified_ns or e.start_ns for e in faults if e.family == "power" and start.node in e.effects)
     cut_ns = next((each for each in cuts if stored.at_ns <= each <= start.at_ns), None)
-    if cut_ns and (created := disks.find_unsynced_name(events, start, files, cut_ns)) is not None:
+    if cut_ns and (created := saving.find_unsynced_name(trail.lanes, start, paths, cut_ns)) is not None:
         event = events[created]
         said = f"It had created {event.target} at {clock(event.at_ns)}, but had not synced the directory when it lost power."
         return said, created, "the name is never synced", f"creates {event.target}"
     said = (
-        f"It had not deleted or replaced {' or '.join(sorted(files))}, to which it had written that change."
+        f"It had not deleted or replaced {' or '.join(sorted(paths))}, to which it had written that change."
     )
-    return said, start.place, "a durable change is gone", ""
+    return said, start, "a durable change is gone", ""
 
 
 def list_damages(faults: Sequence[FaultSpan], start: Moment, since_ns: int) -> list[FaultSpan]:

@@ -36,6 +36,8 @@ class Subject:
     end_ns: int
     earlier: Operation | None = None
     """An earlier reply that has shown the write."""
+    lag: RoundTime | None = None
+    """The convergence time, if it was too long."""
 
     @property
     def value(self) -> Any:

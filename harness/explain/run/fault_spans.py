@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
+from itertools import chain, zip_longest
 from typing import Any
 
 import msgspec
@@ -108,6 +109,21 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
         """Returns until when the fault was active, on one node or on any. NEVER if it lasted until the end."""
         end_ns = self.find_end_ns(node)
         return end_ns if end_ns is not None else self.start_ns if self.instant else NEVER
+
+
+def rank_faults(
+    faults: Sequence[FaultSpan], periods_ns: Sequence[tuple[int, int]], node: str = ""
+) -> list[FaultSpan]:
+    """Sorts faults by relevance: those that were active in one of the periods, then those on the node, then the latest.
+
+    Each period gets its first fault before any gets a second one.
+    """
+    latest = sorted(faults, key=lambda each: (bool(node) and node not in each.effects, -each.start))
+    active = [
+        [e for e in latest if e.start_ns <= end and begin <= e.find_last_ns()] for begin, end in periods_ns
+    ]
+    ranked = chain(filter(None, chain.from_iterable(zip_longest(*active))), latest)
+    return [*{each.start: each for each in ranked}.values()]
 
 
 def read_faults(history: History, operations: Sequence[Operation]) -> list[FaultSpan]:

@@ -19,7 +19,7 @@ from sunder.harness.explain.case import list_lines
 from sunder.harness.explain.explanation import Evidence
 from sunder.harness.explain.focus import Step
 from sunder.harness.explain.life.following import follow_siblings
-from sunder.harness.explain.life.picture import Life
+from sunder.harness.explain.life_picture import Life
 from sunder.harness.explain.run import client_operations, fault_spans, selection
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result, order_checks

@@ -56,7 +56,7 @@ def render(found: Explanation, logs: Markup, *, is_captured: bool) -> Markup:
         _list_unusual(found.unusual) if found.unusual.kinds else None,
         heading("Look closer", "") if found.commands else None,
         *(join(el("p", each.purpose), command_box(each.command, each.purpose)) for each in found.commands),
-        is_open=not found.life,
+        is_open=not found.life or bool(found.story and found.clues),
     )
 
 

@@ -153,6 +153,8 @@ class SimClock:
 class SimRuntime:
     """The runtime of one node process. Its `gate` holds back events while the process is paused."""
 
+    steps = None
+
     def __init__(
         self,
         loop: SimLoop,

@@ -13,6 +13,10 @@ import sunder
 from sunder.checkers.health.agreement import Agreement, read_agreement
 from sunder.harness.core.participants.audits import Audits
 from sunder.harness.core.spec import live_judging
+from sunder.harness.explain import explanation
+from sunder.harness.explain.run.run_data import RunData
+from sunder.harness.results.report.charts import life_diagram
+from sunder.history import capture
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE, is_auditor
 from sunder.history.own_keys import is_idle_key
@@ -69,6 +73,31 @@ def test_a_lag_is_timed_from_the_heal(source: str, lag: float, load: float, sibl
     last = max(time.rounds, key=lambda each: each.upper or 0).last
     assert last is not None and bool(last.key) == (source == "replica reads")
     assert source == "replica reads" or last.node == "n3"
+
+
+def explain(result: sunder.Result) -> explanation.Explanation:
+    evidence = explanation.Evidence(polls=capture.unpack(result.recorded.changes))
+    return explanation.explain(RunData(result.history, result.anomalies), result.anomalies[0], (), evidence)
+
+
+@pytest.mark.parametrize("siblings", [True, False])
+def test_the_life_of_a_late_key_shows_where_the_time_went(siblings: bool) -> None:
+    store = make_store("replica reads", keeps_siblings=siblings, repair_from_ms=HEALED_MS + 3_000)
+    found = explain(check(store))
+    assert "during `partition" in found.clues[0] and "Most of the time went into one pause" in found.clues[1]
+    assert found.node == "" and {row.kind for row in found.life.rows} >= {"change", "fault", "witness"}
+    assert " s later" in life_diagram.draw(found.life)
+
+
+def test_real_nodes_are_read_while_their_keys_change(monkeypatch: pytest.MonkeyPatch) -> None:
+    def count_reads_before_the_heal() -> int:
+        store = make_store("replica reads", repair_from_ms=HEALED_MS + 3_000)
+        polls = capture.unpack(check(store).recorded.changes)
+        return len({(each.node, each.target) for each in polls if 0 < each.at_ns < HEALED_MS * 1e6})
+
+    assert count_reads_before_the_heal() == 0
+    monkeypatch.setattr(sunder.Simulator, "deterministic", False)
+    assert count_reads_before_the_heal() > 20
 
 
 @pytest.mark.parametrize("workload", ["deletes", "sessions", "set", "cart"])

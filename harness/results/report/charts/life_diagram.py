@@ -8,8 +8,8 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from sunder.harness.common.wording import clock, cut
-from sunder.harness.explain.life.picture import Box, Life, Row
+from sunder.harness.common.wording import clock, cut, duration
+from sunder.harness.explain.life_picture import Box, Life, Row
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import heading
 from sunder.history.plural import count
@@ -17,6 +17,9 @@ from sunder.history.plural import count
 BOX_WIDTH, BOX_HEIGHT, COLUMN_WIDTH, TRACK_HEIGHT = 168, 58, 208, 70
 GUTTER_WIDTH, ARC_WIDTH, LETTERS_MAX = 72, 11, 22
 LANE_WIDTH, MIDDLE = 64, 14
+
+WAIT_NS = 1_000_000_000
+"""Rows have equal heights. So a row of its own says how much time has passed, if it is more than this."""
 
 
 def draw(life: Life) -> Markup:
@@ -152,16 +155,27 @@ def _draw_lanes(life: Life) -> Markup:
         el(
             "div",
             head,
-            *(_draw_row(*pair, places) for pair in pairwise([Row(at_ns=0, text=""), *life.rows])),
+            *(_draw_row(*pair, places) for pair in pairwise([Row(at_ns=0, text=""), *_add_waits(life.rows)])),
             class_="lanes",
         ),
     )
 
 
+def _add_waits(rows: Sequence[Row]) -> Iterator[Row]:
+    yield rows[0]
+    for earlier, row in pairwise(rows):
+        if (wait_ns := row.at_ns - earlier.at_ns) > WAIT_NS:
+            copies, text = earlier.after, f"{duration(wait_ns)} later"
+            yield Row(
+                at_ns=0, text=text, kind="wait", before=copies, after=copies, disturbed=earlier.disturbed
+            )
+        yield row
+
+
 def _draw_row(earlier: Row, row: Row, places: dict[str, float]) -> Markup:
     return el(
         "div",
-        el("time", clock(row.at_ns).removesuffix(" s")),
+        el("time", "⋮" if row.kind == "wait" else clock(row.at_ns).removesuffix(" s")),
         el("svg", *_draw_shapes(earlier, row, places), width=LANE_WIDTH * len(places), aria_hidden="true"),
         el(
             "span",

@@ -24,7 +24,7 @@ from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.explain import explanation
-from sunder.harness.explain.life.picture import Life
+from sunder.harness.explain.life_picture import Life
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply

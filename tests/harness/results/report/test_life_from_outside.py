@@ -1,4 +1,4 @@
-"""The life of a key in a store with siblings whose files have an unknown format."""
+"""The life of a key in a store with siblings that has no change log: from its disk writes, or from replica reads."""
 
 import json
 
@@ -6,10 +6,11 @@ import msgspec
 import pytest
 
 from sunder.checkers.running import check_all
+from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.explain import explanation
 from sunder.harness.explain.explanation import Evidence
 from sunder.harness.explain.run.run_data import RunData
-from sunder.history.capture import Event
+from sunder.history.capture import Event, unpack
 from sunder.history.generator import SECOND
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -36,8 +37,11 @@ def put(value, *context, key="k1"):
     return f"0 invoke {head} context=[{','.join(map(str, context))}]\n0 ok {head}\n"
 
 
-def explain(operations, shown, writes, encode=as_json, nodes=NODES):
-    """`writes` has the records of k1, as (second, node, versions). Other keys teach sunder the format."""
+def explain(operations, shown, writes=(), encode=as_json, nodes=NODES, reads=()):
+    """`writes` has the records of k1, as (second, node, versions). Other keys teach sunder the format.
+
+    `reads` has the replica reads of k1, as (second, node, values).
+    """
     others = [(f"k{key}", [(1, 10 * key), (2, 10 * key + 1)]) for key in range(5, 9)]
     text = "".join(put(value, key=key) for key, versions in others for _, value in versions) + operations
     text += f"1 invoke get key=k1 final=true node=n3\n1 ok get {json.dumps(shown).replace(' ', '')} key=k1 node=n3\n"
@@ -62,7 +66,11 @@ def explain(operations, shown, writes, encode=as_json, nodes=NODES):
         for a in v.anomalies
         if a.key == "k1"
     )
-    return explanation.explain(RunData(history, [anomaly]), anomaly, (), Evidence(events if writes else ()))
+    polls = Polls()
+    for at, node, values in sorted(reads):
+        polls.add(node, "k1", (values, False), int(at * SECOND), int(at * SECOND))
+    evidence = Evidence(events if writes else (), polls=unpack(polls.pack()) if reads else ())
+    return explanation.explain(RunData(history, [anomaly]), anomaly, (), evidence)
 
 
 def decisive(found):
@@ -89,8 +97,44 @@ def test_the_first_replica_that_drops_a_sibling_is_to_blame_and_not_the_one_that
 
 @pytest.mark.parametrize("encode", [as_json, as_binary])
 def test_the_first_replica_that_keeps_a_replaced_value_is_to_blame(encode):
-    writes = [(60, "n3", [OLD]), (61, "n1", [NEW]), (LATE, "n2", [OLD, NEW]), (110, "n1", [OLD, NEW])]
+    writes = [(60, "n1", [OLD]), (61, "n1", [NEW]), (LATE, "n2", [OLD, NEW]), (110, "n1", [OLD, NEW])]
     assert decisive(explain(put(1) + put(2, 1), [1, 2], writes, encode)) == [("n2", LATE, "keeps 1")]
+
+
+def test_no_node_is_named_if_the_new_value_may_never_have_covered_the_old_one():
+    writes = [(60, "n2", [OLD]), (61, "n1", [NEW]), (LATE, "n2", [OLD, NEW]), (110, "n1", [OLD, NEW])]
+    found = explain(put(1) + put(2, 1), [1, 2], writes)
+    assert (found.node, decisive(found), found.period_ns) == ("", [], (61 * SECOND, LATE * SECOND))
+    assert "n2 or n1 went wrong" in found.clues[0]
+
+
+def test_a_node_that_drops_an_arriving_value_is_to_blame_and_not_the_one_that_takes_its_clock():
+    merged = [(9, 3)]
+    writes = [(60, "n1", [OLD]), (61, "n3", [OTHER]), (LATE, "n3", merged), (110, "n1", merged)]
+    assert decisive(explain(put(1) + put(3), [3], writes)) == [("n3", LATE, "changes only its clock")]
+
+
+def watch(**changes):
+    """Reads each node twice a second. Each holds 1 and 3 at first, and only 3 from its time on."""
+    times = [LATE + turn / 2 for turn in range(-4, 8)]
+    return [(at, node, [3] if at >= changes[node] else [1, 3]) for at in times for node in NODES]
+
+
+def test_replica_reads_give_the_first_wrong_replica_and_an_interval():
+    found = explain(put(1) + put(3), [3], reads=watch(n1=LATE + 1, n2=LATE, n3=LATE + 2))
+    assert (found.node, decisive(found)) == ("n2", [("n2", LATE, "loses 1")])
+    assert found.period_ns == (LATE * SECOND - SECOND // 2, LATE * SECOND)
+
+
+def test_replicas_that_go_wrong_between_the_same_two_reads_are_only_suspects():
+    found = explain(put(1) + put(3), [3], reads=watch(n1=LATE, n2=LATE, n3=LATE + 2))
+    assert (found.node, decisive(found)) == ("", []) and "one of n1 and n2 went wrong first" in found.clues[0]
+    assert found.period_ns == (LATE * SECOND - SECOND // 2, LATE * SECOND)
+
+
+def test_a_replica_that_was_never_seen_with_the_value_may_have_dropped_it_between_two_reads():
+    found = explain(put(1) + put(3), [3], reads=watch(n1=LATE + 1, n2=LATE, n3=0))
+    assert found.node == "" and "n2 or n3 went wrong" in found.clues[0]
 
 
 def test_a_node_that_renews_a_deleted_value_is_to_blame_and_not_the_one_that_copies_it():
@@ -120,7 +164,7 @@ def test_a_compaction_that_copies_old_records_changes_nothing():
 @pytest.mark.parametrize(
     ("more", "advice"),
     [
-        ({"writes": ()}, "In lockstep"),
+        ({"writes": ()}, "`read_replica`, or run the database in lockstep"),
         (
             {"writes": DROPPED, "encode": lambda *record: as_json(*record).hex().encode()},
             "compresses or encrypts",

@@ -20,8 +20,8 @@ from sunder.history.capture import Event
 from sunder.history.history import History
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.store import frames, log, messages, versions
-from sunder.store.changes import Report, State
+from sunder.store import frames, log, messages, steps, versions
+from sunder.store.changes import Noted, Report, State
 from sunder.store.replica import pack_payload
 from sunder.store.versions import EMPTY, Record, Version
 
@@ -48,10 +48,13 @@ def judge(text: str) -> tuple[History, Result]:
     return history, sample_runs.results(*check_all(history, ["lost_writes"]))
 
 
-def tell(text: str, evidence: Evidence) -> list[str]:
+def explain(text: str, evidence: Evidence) -> explanation.Explanation:
     history, result = judge(text)
-    found = explanation.explain(RunData(history, result.anomalies), result.anomalies[0], (), evidence)
-    return [" ".join(each.split()) for each in explanation.write_text(found)]
+    return explanation.explain(RunData(history, result.anomalies), result.anomalies[0], (), evidence)
+
+
+def tell(text: str, evidence: Evidence) -> list[str]:
+    return [" ".join(each.split()) for each in explanation.write_text(explain(text, evidence))]
 
 
 def list_boxes(text: str) -> list[str]:
@@ -107,10 +110,73 @@ def test_overlapping_polls_of_real_nodes_give_each_change_once() -> None:
     ]
     told = tell(put(1) + put(2) + get(2), Evidence(polls=polls))
     assert [each for each in told if " n1 holds" in each] == [
-        "At 0.005000 s, n1 holds 2 {b:1} by read repair, and so it loses put 1. It had held 1 {a:1}.",
+        "At 0.005000 s, n1 holds 2 {b:1} by read repair. So it loses put 1. It had held 1 {a:1}.",
         "0.001000 s n1 holds 1 {a:1} after a write",
-        "0.005000 s n1 holds 2 {b:1} by read repair <- loses 1",
+        "> 0.005000 s n1 holds 2 {b:1} by read repair <- loses 1",
     ]
+
+
+def report(node: str, *states: State, steps: tuple[Noted, ...] = ()) -> Event:
+    """A poll at 10 ms, whose times may be off by 1 ms."""
+    content = Report(10 * MS, 0, {"b/x": [State(10 * MS, None, EMPTY), *states]}, {}, [*steps])
+    return Event(10 * MS, "note", node, "", msgspec.json.encode(content), 11 * MS, size=10 * MS)
+
+
+@pytest.mark.parametrize(("source", "blamed"), [(("Write", "n2"), "n2"), (None, "")])
+def test_of_two_real_nodes_that_go_wrong_at_once_only_the_sender_is_blamed(source, blamed) -> None:
+    had = State(9 * MS, "write", record(7, 1))
+    polls = [
+        report("n1", had, State(5 * MS + 1_000, "write", record(8, 2), source)),
+        report("n2", had, State(5 * MS, "write", record(8, 2))),
+    ]
+    found = explain(put(1) + put(2) + get(2), Evidence(polls=polls))
+    assert found.node == blamed and found.period_ns == pytest.approx((4 * MS, 6 * MS), abs=1_000)
+
+
+def test_a_real_node_that_sends_a_wrong_record_is_blamed_and_not_the_one_that_merges_it() -> None:
+    wrong = Record(((7, 1, 0), (8, 1, 0)), record(8, 2).versions)
+    own = State(9 * MS, "write", record(7, 1)), State(5 * MS, "read", wrong, ("Write", "n2"), wrong)
+    found = explain(put(1) + put(2) + get(2), Evidence(polls=[report("n1", *own), report("n2")]))
+    assert found.node == "n2" and "n2 sends Write with 2 {a:1 b:1} to n1" in found.clues[0]
+
+
+def test_a_real_node_that_deletes_an_undelivered_hint_is_blamed() -> None:
+    hint = versions.encode(record(7, 1))
+    own = (
+        Noted(9 * MS, 1, steps.HintStored(b"b/x", hint, "n1", None)),
+        Noted(9 * MS, 2, steps.Counted(b"b/x", hint, 1, ["n2"], 1, ("n1",))),
+        Noted(7 * MS, 3, steps.HintDropped(b"b/x", hint, "n1")),
+    )
+    found = explain(put(1) + get(), Evidence(polls=[report("n1"), report("n2", steps=own)]))
+    assert (found.node, found.at_ns) == ("n2", 3 * MS) and "deletes its hint for n1" in found.clues[0]
+
+
+def test_a_repair_that_overwrites_a_value_is_decisive_and_not_the_next_put() -> None:
+    def step(at_ms: int, node: str, step: steps.Step) -> Event:
+        return Event(at_ms * MS, "step", node, "", steps.encode(step))
+
+    def change(at_ms: int, new: Record, cause) -> Event:
+        return step(at_ms, "n1", steps.Changed(b"b/x", versions.encode(new), cause))
+
+    # The put takes the next counter of n1's actor, so its clock covers the overwritten value.
+    after_put = Record(((7, 2, 0), (8, 1, 0)), (Version(7, 2, 0, b'{"id":3}'),))
+    events = [step(-1, node, steps.Started({}, [], 8)) for node in HEADER.nodes]
+    events += [
+        change(1, record(7, 1), "write"),
+        change(4, record(8, 2), "read"),
+        change(5, after_put, "write"),
+    ]
+    found = explain(put(1) + put(2) + put(3, 2) + get(3), Evidence(events))
+    assert found.moment.event == 3 and "by read repair. So it loses put 1" in found.clues[0]
+
+
+def test_a_history_alone_shows_the_fault_during_the_write_although_many_came_later() -> None:
+    def fault(name: str, node: str) -> str:
+        return "".join(f'nemesis {kind} {name} {{"nodes":["{node}"]}}\n' for kind in ("invoke", "ok"))
+
+    later = (fault("pause", "n1") + fault("resume", "n1")) * 12
+    told = tell(fault("kill", "n2") + put(1) + fault("restart", "n2") + later + get(), Evidence())
+    assert any(each.endswith("kill n2") for each in told), told
 
 
 def test_the_store_names_its_messages_and_records() -> None:
@@ -132,6 +198,7 @@ def test_the_store_names_its_messages_and_records() -> None:
         ("hint-pop-first", "n1 deletes its hint for n3.* but n3 had not stored put 78"),
         ("no-dots", "n5 holds .* the first record that has 1 beside 33"),
         ("merkle-keys-only", "n3 sends RootsDone to n2: range 6 is not among those that differ"),
+        ("rate-limit-in-bits", r"Anti-entropy is slow. n. waited [\d.]+ s in an exchange"),
         ("replica-acks-unsynced", "confirmed put .* before it was durable"),
     ],
 )
@@ -147,3 +214,4 @@ def test_slow_convergence_shows_the_replica_that_came_last(tmp_path: Path) -> No
     assert python("-m", "sunder", *run.split(), faults, at=tmp_path).returncode == 1
     page = (tmp_path / "runs/latest/why.txt").read_text()
     assert "The life of k" in page and re.search(r"missing on n\d", page), page
+    assert re.search(r"It fell behind at .* during `partition.* It got the write at", page), page

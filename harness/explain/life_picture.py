@@ -9,7 +9,7 @@ import msgspec
 
 from sunder.harness.common.wording import clock, cut
 
-TEXT_MAX, LINES_MAX, FAULTS_MAX = 130, 16, 3
+TEXT_MAX, LINES_MAX, FAULTS_MAX = 130, 16, 4
 
 Copy = Literal["record", "hint", "unknown"]
 """The form in which a node holds the followed write, or a later write that has replaced it."""
@@ -38,7 +38,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
     text: str
     mark: str = ""
     """A short note on what is wrong in this row, as in `loses 886`."""
-    kind: Literal["change", "hint", "step", "witness", "fault"] = "step"
+    kind: Literal["change", "hint", "step", "witness", "fault", "wait"] = "step"
     fault_line: int | None = None
     """For a fault, its line in the history."""
     is_decisive: bool = False
@@ -61,6 +61,8 @@ class Life(msgspec.Struct, frozen=True, kw_only=True):
     nodes: list[str] = []
     primaries: list[str] = []
     rows: list[Row] = []
+    fault_lines: list[int] = []
+    """The history lines of the faults in the rows, the most relevant first."""
     unknown: str = ""
     """Says what the lanes cannot show."""
 
@@ -68,15 +70,19 @@ class Life(msgspec.Struct, frozen=True, kw_only=True):
     def title(self) -> str:
         return f"The life of {self.key}"
 
+    @property
+    def has_successors(self) -> bool:
+        """Whether the boxes say more than the witness."""
+        return any(each.parents for each in self.boxes if each.tone != "reply")
+
     def select_faults(self, needed: Container[int] | None) -> Life:
-        """Drops the rows of all but the last FAULTS_MAX faults.
+        """Drops the rows of all but the FAULTS_MAX most relevant faults.
 
         If experiments have run, `needed` has the history lines of the faults that may matter, and only those are kept.
         """
-        known = dict.fromkeys(each.fault_line for each in self.rows[::-1] if each.fault_line is not None)
-        lines = [each for each in known if needed is None or each in needed][:FAULTS_MAX]
+        lines = [each for each in self.fault_lines if needed is None or each in needed][:FAULTS_MAX]
         rows = [each for each in self.rows if each.fault_line is None or each.fault_line in lines]
-        return msgspec.structs.replace(self, rows=rows)
+        return msgspec.structs.replace(self, rows=rows, fault_lines=lines)
 
 
 def write_life(life: Life, lines_max: int = LINES_MAX) -> Iterator[str]:
@@ -85,11 +91,13 @@ def write_life(life: Life, lines_max: int = LINES_MAX) -> Iterator[str]:
     yield cut(f"versions: {'; '.join(versions)}", 3 * TEXT_MAX)
     rows = life.rows
     center = next((at for at, each in enumerate(rows) if each.is_decisive), len(rows))
-    ranked = sorted(
-        range(len(rows)),
-        key=lambda at: (at != center, not (rows[at].mark or rows[at].kind == "witness"), abs(at - center)),
-    )
-    for row in (rows[at] for at in sorted(ranked[: max(1, lines_max - 1)])):
+
+    def rank(at: int) -> tuple[bool, bool, int]:
+        row = rows[at]
+        is_needed = row.mark or row.kind == "witness" or row.fault_line in life.fault_lines[:1]
+        return at != center, not is_needed, abs(at - center)
+
+    for row in (rows[at] for at in sorted(sorted(range(len(rows)), key=rank)[: max(1, lines_max - 1)])):
         text = cut(f"{row.node} {row.text}".strip(), TEXT_MAX)
         mark = f"  <- {row.mark}" if row.mark else ""
         yield f"{'>' if row.is_decisive else ' '}{clock(row.at_ns):>12}  {text}{mark}"

@@ -3,98 +3,45 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field, replace
-from itertools import islice
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from itertools import islice, pairwise
 
-import msgspec
-
-from sunder.harness.common.wording import clock
-from sunder.harness.explain.life.lanes import Trail, decode
+from sunder.harness.common.wording import clock, duration
+from sunder.harness.explain.life.dynamo.change_log import count_token_ranges, encode_key
+from sunder.harness.explain.life.dynamo.messages import Sent, carries, list_messages, list_records
+from sunder.harness.explain.life.lanes import Trail
+from sunder.harness.explain.life.mistake import Mistake, Place
+from sunder.harness.explain.life.waits import find_begin
 from sunder.history.capture import Event
 from sunder.history.plural import count
 from sunder.history.values import as_mapping
 from sunder.store import messages
-from sunder.store.messages import Message
 from sunder.store.ring import token
-from sunder.store.steps import Merged, Started
-from sunder.store.versions import Record
 
 ANSWER_NS = 100_000_000
 """A node without a fault has handled a message within this time."""
 WRITE_NS = 3_000_000_000
 """A coordinator has given up a write by this time."""
+WAIT_NS = 1_000_000_000
+"""A node that needs longer for its next message of an exchange has waited for something."""
 SHOWN_MAX = 6
 EQUAL = "is not among those that differ"
 
 
-@dataclass(frozen=True)
-class Mistake:
-    """The result of one check in mistakes.py. Events are given as indexes into the capture."""
-
-    clues: Sequence[str]
-    event: int | None = None
-    mark: str = ""
-    """The short note that the page shows in the row of `event`."""
-    others: Mapping[int, str] = field(default_factory=dict[int, str])
-    """Further events to show as rows, each with its text. A step needs no text, because words.py describes it."""
-
-
-class Sent(NamedTuple):
-    place: int
-    event: Event
-    message: Message
-
-
-def list_messages(events: Sequence[Event], places: range, part: bytes = b"") -> Iterator[Sent]:
-    """Yields the messages that contain these bytes."""
-    for at in places:
-        if (event := events[at]).kind == "tcp" and part in event.content:
-            with suppress(msgspec.DecodeError, RecursionError, ValueError):
-                yield Sent(at, event, messages.decode(event.content))
-
-
-def list_records(trail: Trail, message: Message) -> list[Record]:
-    """Returns the records of the key that a message asks its receiver to store."""
-    pairs = message.items if isinstance(message, messages.EntriesDone | messages.Repair) else ()
-    if isinstance(message, messages.Write):
-        pairs = ((message.key, message.record),)
-    return [decode(record) for key, record in pairs if key == trail.lanes.key]
-
-
-def carries(trail: Trail, message: Message) -> bool:
-    return any(map(trail.has, list_records(trail, message)))
-
-
-def find_attempts(trail: Trail, lacking: str, healed_ns: int) -> Mistake | None:
-    """Says why a replica lacks the write at the end. No fault has been active since `healed_ns`."""
-    end_ns, name = trail.subject.end_ns, trail.subject.name
-    state = trail.lanes.find_state(end_ns)
-    copies = trail.list_copies(state)
-    lacked = (e for e in trail.moments[::-1] if e.node == lacking and trail.has(e.was.record))
-    begin = next(lacked, None) or next((e for e in trail.moments if trail.is_gain(e)), None)
-    if begin is None or not copies or copies.get(lacking) == "record" or lacking not in state:
-        return None
-    events = trail.lanes.events
-    places = range(begin.place, bisect_right(events, end_ns, key=_get_time))
+def list_attempts(trail: Trail, lacking: str, healed_ns: int) -> list[Mistake]:
+    """Says why a replica lacks the write at the end, the best reason first. No fault has been active since `healed_ns`."""
+    events, begin, end_ns = trail.lanes.events, find_begin(trail, lacking), trail.subject.end_ns
+    assert begin is not None and begin.event is not None, lacking
+    places = range(begin.event, bisect_right(events, end_ns, key=_get_time))
     sent = [each for each in list_messages(events, places) if lacking in (each.event.node, each.event.target)]
+    copies = trail.list_copies(trail.lanes.find_state(end_ns))
     holders = [node for node, copy in copies.items() if copy == "record"]
-    found = [
+    return [
         *_find_ignored(trail, lacking, sent, healed_ns),
         *_find_waiting_hint(trail, lacking, sent),
-        *_find_exchange(trail, lacking, holders, sent),
+        *_find_exchange(trail, lacking, holders, sent, healed_ns),
         *_find_read(trail, lacking, begin.place),
     ] or [*_find_missing_hint(trail, lacking)]
-    others = f", although {' and '.join(holders)} had it" if holders else ""
-    lag = f"{lacking} still lacked {name} at {clock(end_ns)}{others}."
-    if not any(trail.is_hinted(held, lacking) for held in state.values()):
-        lag += f" No node kept it as a hint for {lacking}."
-    if not found:
-        return Mistake([lag])
-    rows = {at: text for each in found for at, text in each.others.items()}
-    return replace(found[0], clues=[*found[0].clues, lag, *(e.clues[0] for e in found[1:])], others=rows)
 
 
 def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: int) -> Iterator[Mistake]:
@@ -112,7 +59,7 @@ def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: i
             answers = (e for e in own if getattr(e.message, "id", None) == getattr(message, "id", 0))
             answer, kind = next(answers, None), type(message).__name__
             said = f"{lacking} received {trail.subject.name} in {kind} from {event.node} at {clock(arrived_ns)}, but did not store it."
-            rows = {place: f"sends {kind} with it to {lacking}"}
+            rows: dict[Place, str] = {place: f"sends {kind} with it to {lacking}"}
             if answer is not None:
                 rows[answer.place] = f"answers {event.node} with {type(answer.message).__name__}"
             yield Mistake([said], answer and answer.place, "has not stored it", rows)
@@ -124,20 +71,20 @@ def _find_waiting_hint(trail: Trail, lacking: str, sent: Sequence[Sent]) -> Iter
         if not trail.is_hinted(held, lacking):
             continue
         own = [each for each in trail.moments if each.node == node]
-        began = (e for e in own[::-1] if isinstance(e.step, Started) or not trail.is_hinted(e.was, lacking))
+        began = (e for e in own[::-1] if e.kind == "start" or not trail.is_hinted(e.was, lacking))
         since = next(began, own[0])
         tries = [
             each
             for each in sent
-            if each.place > since.place
+            if each.place > (since.event or 0)
             and each.event.node == node
             and isinstance(each.message, messages.Write)
             if carries(trail, each.message)
         ]
-        what = "restarted with" if isinstance(since.step, Started) else "stored"
+        what = "restarted with" if since.kind == "start" else "stored"
         said = f"{node} {what} a hint with {trail.subject.name} for {lacking} at {clock(since.at_ns)}"
         if not tries:
-            yield Mistake([f"{said}, and has not sent it since."], since.place, "does not hand it off")
+            yield Mistake([f"{said}, and has not sent it since."], since, "does not hand it off")
         else:
             last = tries[-1]
             fate = "arrived" if last.event.done_ns is not None else "did not arrive"
@@ -157,12 +104,12 @@ def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
     if any(e.node == lacking and trail.has(e.now.record) for e in trail.moments):
         return
     end = bisect_right(lanes.events, min(trail.subject.end_ns, first_record.at_ns + WRITE_NS), key=_get_time)
-    rows: dict[int, str] = {}
-    for place, event, message in list_messages(lanes.events, range(first_record.place, end), lanes.key):
+    rows, key = dict[int, str](), encode_key(trail.graph.key)
+    for place, event, message in list_messages(lanes.events, range(first_record.event or 0, end), key):
         if (
             event.node == first_record.node
             and isinstance(message, messages.Write)
-            and list_records(trail, message) == [first_record.record]
+            and list_records(message, key) == [first_record.record]
         ):
             purpose = f" as a hint for {message.hint_for}" if message.hint_for else ""
             lost = " (it does not arrive)" if event.done_ns is None else ""
@@ -171,14 +118,15 @@ def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
         last = max(rows)
         said = f"No node has ever stored {trail.subject.name} as a hint for {lacking}. The last attempt of its coordinator was at "
         said += f"{clock(lanes.events[last].at_ns)}: {first_record.node} {rows[last]}."
-        yield Mistake([said], last, f"{lacking} gets no hint", dict([*rows.items()][-SHOWN_MAX:]))
+        yield Mistake([said], last, f"{lacking} gets no hint", dict[Place, str]([*rows.items()][-SHOWN_MAX:]))
 
 
 def _find_exchange(
-    trail: Trail, lacking: str, holders: Sequence[str], sent: Sequence[Sent]
+    trail: Trail, lacking: str, holders: Sequence[str], sent: Sequence[Sent], healed_ns: int
 ) -> Iterator[Mistake]:
     """Finds the last attempts of anti-entropy between the replica and the holders, for the key's token range."""
-    number, pair = _find_range(trail, trail.lanes.key), f"{lacking} and {' or '.join(holders)}"
+    ranges, pair = count_token_ranges(trail.lanes.events), f"{lacking} and {' or '.join(holders)}"
+    number = _find_range(encode_key(trail.graph.key), ranges)
     since_ns = {
         e.node: e.at_ns
         for e in trail.moments
@@ -191,7 +139,7 @@ def _find_exchange(
 
     exchanges = [
         each
-        for each in _group_exchanges(trail, [*filter(is_with_holder, sent)], number)
+        for each in _group_exchanges([*filter(is_with_holder, sent)], number, ranges)
         if since_ns.get(each[0].event.node, since_ns.get(each[0].event.target, 0)) <= each[0].event.at_ns
     ]
     ended = [
@@ -199,9 +147,12 @@ def _find_exchange(
         for each in exchanges
         if len(each) > 1 and each[-1].event.at_ns < trail.subject.end_ns - ANSWER_NS
     ]
-    if ended:
+    if slow := _find_slow_exchange(trail, exchanges, number, healed_ns):
+        yield slow
+    elif ended:
         last = max(ended[-4:], key=lambda each: (len(each), each[0].place))
-        rows = {each.place: _describe(trail, each, number) for each in (last[:2] + last[2:][2 - SHOWN_MAX :])}
+        shown = last[:2] + last[2:][2 - SHOWN_MAX :]
+        rows: dict[Place, str] = {each.place: _describe(trail, each, number) for each in shown}
         end = last[-1]
         said = (
             f"Anti-entropy between {pair} compared token range {number} in {count(len(ended), 'exchange')} without repairing "
@@ -225,7 +176,34 @@ def _find_exchange(
             yield Mistake([said], last.place, "the last attempt", {last.place: did})
 
 
-def _group_exchanges(trail: Trail, sent: Sequence[Sent], number: int) -> list[list[Sent]]:
+def _find_slow_exchange(
+    trail: Trail, exchanges: Sequence[Sequence[Sent]], number: int, healed_ns: int
+) -> Mistake | None:
+    """Blames the longest wait inside an exchange, if such waits fill much of the time since the heal."""
+
+    def measure(pair: tuple[Sent, Sent]) -> int:
+        earlier, later = pair[0].event, pair[1].event
+        return later.at_ns - max(healed_ns, earlier.done_ns or later.at_ns)
+
+    def list_waits(exchange: Sequence[Sent]) -> list[tuple[Sent, Sent]]:
+        return [each for each in pairwise(exchange) if measure(each) > WAIT_NS]
+
+    waits = max(map(list_waits, [(), *exchanges]), key=lambda own: sum(map(measure, own)))
+    waited_ns, calm_ns = sum(map(measure, waits)), trail.subject.end_ns - healed_ns
+    if not waits or 3 * waited_ns < calm_ns:
+        return None
+    _, late = longest = max(waits, key=measure)
+    rows: dict[Place, str] = {e.place: _describe(trail, e, number) for pair in waits[-3:] for e in pair}
+    rows |= {each.place: _describe(trail, each, number) for each in longest}
+    said = (
+        f"Anti-entropy is slow. {late.event.node} waited {duration(measure(longest))} in an exchange about token range "
+        f"{number}, until it sent {type(late.message).__name__} to {late.event.target} at {clock(late.event.at_ns)}. "
+        f"Such waits took {duration(waited_ns)} of the {duration(calm_ns)} since the last fault."
+    )
+    return Mistake([said], late.place, f"after a wait of {duration(measure(longest))}", rows)
+
+
+def _group_exchanges(sent: Sequence[Sent], number: int, ranges: int) -> list[list[Sent]]:
     """Returns the messages of each exchange about one token range. Each begins with `Roots`."""
     exchanges: list[list[Sent]] = []
     latest: dict[tuple[str, str], list[Sent]] = {}
@@ -238,7 +216,7 @@ def _group_exchanges(trail: Trail, sent: Sequence[Sent], number: int) -> list[li
                 own = latest[node, target] = exchanges[-1]
             case messages.Compare() | messages.Entries() if message.token_range == number:
                 own = latest.get((node, target))
-            case messages.Repair() if any(_find_range(trail, key) == number for key, _ in message.items[:1]):
+            case messages.Repair() if any(_find_range(key, ranges) == number for key, _ in message.items[:1]):
                 own = latest.get((node, target))
             case messages.More():
                 own = asked.get((node, message.session))
@@ -253,8 +231,8 @@ def _group_exchanges(trail: Trail, sent: Sequence[Sent], number: int) -> list[li
     return exchanges
 
 
-def _find_range(trail: Trail, key: bytes) -> int:
-    return token(key) * trail.lanes.token_ranges >> 64
+def _find_range(key: bytes, ranges: int) -> int:
+    return token(key) * ranges >> 64
 
 
 def _judge_range(answer: messages.RootsDone, number: int) -> str:
@@ -286,7 +264,7 @@ def _describe(trail: Trail, sent: Sent, number: int) -> str:
         case messages.EntriesDone() if message.left < 0:
             detail = "cannot answer"
         case messages.EntriesDone() | messages.Repair():
-            records = list_records(trail, message)
+            records = list_records(message, encode_key(trail.graph.key))
             detail = f"{count(len(message.items), 'record')}, "
             detail += (
                 f"with {trail.write_values(records[0])} for this key" if records else "none for this key"
@@ -304,9 +282,8 @@ def _describe(trail: Trail, sent: Sent, number: int) -> str:
 def _find_read(trail: Trail, lacking: str, begin: int) -> Iterator[Mistake]:
     is_off = as_mapping(trail.lanes.history.header.config.get("options")).get("read_repair") == "off"
     for moment in () if is_off else trail.moments[::-1]:
-        step = moment.step
         is_in_time = moment.place > begin and moment.at_ns <= trail.subject.end_ns - ANSWER_NS
-        if is_in_time and isinstance(step, Merged) and lacking in step.answers and trail.has(moment.record):
+        if is_in_time and lacking in moment.answers and trail.has(moment.record):
             said = f"{moment.node} saw in a read at {clock(moment.at_ns)} that {lacking} lacked it, but no repair took effect."
-            yield Mistake([said], moment.place, f"{lacking} stays behind", {moment.place: ""})
+            yield Mistake([said], moment, f"{lacking} stays behind", {moment: ""})
             return

@@ -1,4 +1,4 @@
-"""Finds what the replicas of any database have held of a key: in the writes to their disks, and in replica reads.
+"""Finds what the replicas of a store with siblings have held of a key, in the writes to their disks.
 
 The format of the files is unknown. A *record* is a key with the bytes up to the next key. Its numbers may be values,
 counters or times. So sunder first learns from the records of all keys which bytes precede a value: those after which
@@ -12,14 +12,12 @@ from itertools import islice, starmap
 from statistics import median_high
 from typing import Any, NamedTuple
 
-from sunder.checkers.dynamo.restarts import OBSERVATION as STORED
 from sunder.checkers.registers.version_graph import Graph
-from sunder.harness.common.wording import items, plain
+from sunder.harness.common.wording import plain
+from sunder.harness.explain.life.lanes import Moment, Record, Version
 from sunder.harness.explain.values import find_numbers, is_whole_key
 from sunder.history.capture import Event
 from sunder.history.grouping import group_by
-from sunder.history.history import Operation
-from sunder.history.values import as_mapping
 
 LEARNED_WRITES_MAX, LEARNED_BYTES_MAX = 2_000, 16_384
 """sunder learns the format from so many writes, of at most this size."""
@@ -29,18 +27,6 @@ PREFIX_BYTES, VERSION_BYTES = (2, 3, 5, 8), 12
 
 VALUES_MIN, STRANGERS_SHARE_MAX = 5, 0.02
 """A prefix must precede so many different values, and may precede this share of other numbers."""
-
-
-class Sighting(NamedTuple):
-    """The values that a node has held of a key at one moment."""
-
-    node: str
-    at_ns: int
-    values: tuple[Any, ...]
-    event: int | None = None
-    """The write to the disk, as an index into the capture. None for a replica read."""
-    versions: tuple[bytes, ...] = ()
-    """For each value on a disk, the bytes before it, which usually contain its dot or its timestamp."""
 
 
 class _Number(NamedTuple):
@@ -56,6 +42,7 @@ class _Record(NamedTuple):
     node: str
     at_ns: int
     numbers: Sequence[_Number]
+    content: bytes
 
     def is_value(self, number: int) -> bool:
         return number in self.graph.puts and self.graph.puts[number].invoke.time <= self.at_ns
@@ -63,16 +50,6 @@ class _Record(NamedTuple):
     @property
     def may_be_deleted(self) -> bool:
         return any(each.invoke.time <= self.at_ns for each in self.graph.deletes[:1])
-
-
-def list_replica_reads(probes: Sequence[Operation], key: Any) -> list[Sighting]:
-    """Returns what sunder's reads of single nodes have shown."""
-    reads = (op for op in probes if op.f in ("replica", STORED) and op.type == "ok" and op.node)
-    return [
-        Sighting(str(op.node), op.end_ns, tuple(items(as_mapping(op.value)[key]) or ()))
-        for op in reads
-        if key in as_mapping(op.value)
-    ]
 
 
 class Disks:
@@ -95,23 +72,26 @@ class Disks:
         self.usual_copies = median_high([len({each.node for each in own}) for own in by_key] or [0])
         """How many nodes write a typical key."""
 
-    def list_writes(self, graph: Graph) -> list[Sighting]:
+    def list_writes(self, graph: Graph) -> list[Moment]:
         """Returns the writes of one key, in order. Returns none if sunder cannot tell the values in the files.
 
         Leaves out a write with several keys that repeats a record of this one. That is a compaction, which may copy old
         records and hints in any order.
         """
-        key, found, known = plain(graph.key).encode(errors="replace"), list[Sighting](), set[object]()
+        key, found, known = plain(graph.key).encode(errors="replace"), list[Moment](), set[object]()
         for at, event in enumerate(self._events if self._prefixes else ()):
             if event.kind != "write" or key not in event.content or event.size > len(event.content):
                 continue
             records = [*self._split(event)]
-            own = [self._select_values(each) for each in records if each.graph is graph]
-            if len(own) == len(records) or known.isdisjoint((event.node, *each) for each in own if each):
-                for numbers in (each for each in own if each or self._shows_deletes):
-                    values, versions = tuple(e.number for e in numbers), tuple(e.version for e in numbers)
-                    found.append(Sighting(event.node, event.at_ns, values, at, versions))
-            known.update((event.node, *each) for each in own)
+            own = [(each, self._select_values(each)) for each in records if each.graph is graph]
+            states = [(event.node, *numbers) for _, numbers in own if numbers]
+            for record, numbers in own if len(own) == len(records) or known.isdisjoint(states) else ():
+                if numbers or self._shows_deletes:
+                    held = Record(tuple(Version(each.number, content=each.version) for each in numbers))
+                    found.append(
+                        Moment(event.at_ns, event.node, "disk write", held, at, stored=record.content)
+                    )
+            known.update(states)
         return found
 
     def _select_values(self, record: _Record) -> list[_Number]:
@@ -124,7 +104,8 @@ class Disks:
         ends = [*(each.start() for each in keys), len(content)][1:]
         for key, end in zip(keys, ends, strict=True):
             found = find_numbers(content, key.end(), end, VERSION_BYTES)
-            yield _Record(self._graphs[key[0]], event.node, event.at_ns, [*starmap(_Number, found)])
+            numbers = [*starmap(_Number, found)]
+            yield _Record(self._graphs[key[0]], event.node, event.at_ns, numbers, content[key.end() : end])
 
 
 def _learn_prefixes(records: Sequence[_Record]) -> set[bytes]:

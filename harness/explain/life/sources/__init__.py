@@ -1,0 +1,109 @@
+"""Turns the evidence of a run into the moments of one key. `choose_source` takes the best source that the run has:
+
+| source        | where                                  | shows                                                     |
+|---------------|----------------------------------------|-----------------------------------------------------------|
+| steps         | the built-in store in the simulator    | every step, message and file operation                    |
+| polls         | the built-in store on real nodes       | its steps, except for the last ones before a crash        |
+| records       | a store with siblings in lockstep      | the values in each write to a disk, and in replica reads  |
+| copies        | any database in lockstep               | when the files of a node got and lost one write           |
+| replica reads | a client with the method `read_replica`| the values of each replica, about twice a second          |
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from heapq import merge
+from typing import Any
+
+from sunder.checkers.registers.overwrites import order_of
+from sunder.checkers.registers.version_graph import Graph
+from sunder.harness.explain.case import Case
+from sunder.harness.explain.life.dynamo import change_log, messages
+from sunder.harness.explain.life.dynamo.polls import read_polls
+from sunder.harness.explain.life.lanes import EMPTY, Moment, Source
+from sunder.harness.explain.life.sources.copies import Ledger
+from sunder.harness.explain.life.sources.disk_writes import Disks
+from sunder.harness.explain.life.sources.replica_reads import list_replica_reads
+from sunder.history.capture import Event
+
+NO_EVIDENCE = (
+    "Nothing shows when a replica went wrong. Give the client the method `read_replica`, or run the database in lockstep, "
+    "where sunder reads what the nodes write to their disks."
+)
+NO_RECORDS = (
+    "sunder finds no records with a key and its siblings in the nodes' files. If the database compresses or encrypts them, "
+    "turn that off. Or give the client the method `read_replica`, and run the database in containers."
+)
+NO_BODIES = (
+    "sunder cannot tell a cart or a set from its elements in the files. Try the workload `register` too."
+)
+NO_REPLICAS = "sunder cannot tell the replicas of this key from nodes with hints: give the client the method `replicas`."
+ONLY_READS = (
+    "The lanes show what replica reads have found, so they lack the states between two reads. In lockstep, sunder also "
+    "reads what the nodes write to their disks."
+)
+
+
+def has_change_log(case: Case) -> bool:
+    """In lockstep, the built-in store is a program like any other."""
+    has_steps = not case.is_partial and any(each.kind == "step" for each in case.events)
+    return bool(case.run.history.header.has_quorums) and (has_steps or not case.events)
+
+
+def choose_source(
+    case: Case, graphs: Mapping[Any, Graph], key: Any, polls: Sequence[Event], copies: Ledger | None
+) -> Source:
+    """`polls` has what real nodes have answered to the inspector. `copies` follows the missed write through the files."""
+    history, events = case.run.history, () if case.is_partial else case.events
+    if has_change_log(case):
+        encoded = change_log.encode_key(key)
+        if not events:
+            return read_polls(polls, encoded)
+        both = change_log.list_moments(events, encoded), messages.list_moments(events, encoded)
+        return Source("steps", merge(*both, key=lambda each: each.event or 0))
+    reads, lacks = list_replica_reads(history, case.run.aside, polls, key), ""
+    if events and history.once(order_of) == "causal":
+        has_bodies = any(each.parent is not None for each in graphs[key].puts.values())
+        if not has_bodies and (source := _read_records(case, graphs, key, reads)):
+            return source
+        lacks = NO_BODIES if has_bodies else NO_RECORDS
+    if copies and copies.write.key == key and (moments := copies.list_moments()):
+        return Source("copies", moments, lacks=lacks)
+    replicas = [*{each.node for each in reads}]
+    lacks = lacks or ("" if events else ONLY_READS if reads else NO_EVIDENCE)
+    return Source("replica reads", _add_unseen(reads), replicas=replicas, lacks=lacks)
+
+
+def _read_records(
+    case: Case, graphs: Mapping[Any, Graph], key: Any, reads: Sequence[Moment]
+) -> Source | None:
+    disks, nodes = Disks(case.events, graphs), case.run.history.header.nodes
+    if not (disks.has_whole_records and (writes := disks.list_writes(graphs[key]))):
+        return None
+    is_whole = case.events[0].at_ns <= 0
+    first = [Moment(0, node, "sighting", EMPTY) for node in nodes] if is_whole else []
+    moments, written = list[Moment](), dict[str, list[str]]()
+    for each in sorted([*first, *writes, *reads], key=lambda each: each.at_ns)[::-1]:
+        if each.event is not None:
+            written[each.node] = _sort(each)
+        # A read may show a record before the node writes it. The write then has the better time.
+        if each.event is not None or each in first or _sort(each) != written.get(each.node):
+            moments.append(each)
+    replicas = {each.node for each in reads} or (nodes if disks.usual_copies == len(nodes) else ())
+    lacks = "" if replicas else NO_REPLICAS
+    return Source("records", _add_unseen(moments[::-1]), replicas=[*replicas], lacks=lacks)
+
+
+def _add_unseen(moments: Sequence[Moment]) -> list[Moment]:
+    """Adds to each moment how long ago the node's record was last seen. Leaves out reads that show no change."""
+    found, latest = list[Moment](), dict[str, Moment]()
+    for each in moments:
+        previous, latest[each.node] = latest.get(each.node), each
+        if previous is None or each.event is not None or _sort(each) != _sort(previous):
+            # A node may have made its answer at any time during the read.
+            since_ns = previous.at_ns - previous.unseen_ns if previous else 0
+            found.append(replace(each, unseen_ns=each.at_ns - since_ns))
+    return found
+
+
+def _sort(moment: Moment) -> list[str]:
+    return sorted(map(repr, moment.record.values))
