@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import shlex
 import shutil
+from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from browser import opened
-from campaign_scenes import green, summarize
+from campaign_scenes import green, red, small, summarize
+from contrast import faint_texts
 from playwright.sync_api import Page, expect
 from tiny_projects import CALM, Project
 
 from sunder.harness.campaign.render.page import render
+from sunder.harness.config.settings import Settings
 
 pytestmark = pytest.mark.browser
 
@@ -94,6 +97,18 @@ def test_a_page_says_running_only_while_it_is_recent(
     page.clock.set_fixed_time(summary.at + timedelta(minutes=minutes))
     opened(page, file)
     assert page.locator("#verdict .notice").inner_text().startswith("Running.") == is_running
+
+
+@pytest.mark.parametrize("scheme", ["dark"])
+def test_a_dark_phone_shows_a_planted_bug_whose_shrinking_is_unfinished(tmp_path: Path, page: Page) -> None:
+    records = [red("a"), small("a", None, events="209 gets", is_cut=True)]
+    summary = summarize(records, configurations={"a": Settings(planted_bug="no-dots")})
+    (file := tmp_path / "index.html").write_text(render(replace(summary, folder=tmp_path / "a-with-no-dots")))
+    page.set_viewport_size({"width": 390, "height": 700})
+    opened(page, file)
+    expect(page.get_by_text("Without the bug")).to_be_in_viewport(ratio=1)
+    expect(page.get_by_text("Shrinking is unfinished")).to_be_visible()
+    assert (page.evaluate("document.documentElement.scrollWidth"), faint_texts(page)[1]) == (390, {})
 
 
 def test_the_commands_in_a_copied_folder_name_the_copy(index: Path, page: Page, tmp_path: Path) -> None:

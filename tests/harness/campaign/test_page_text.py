@@ -209,3 +209,9 @@ def test_a_campaign_with_a_planted_bug_is_compared_with_the_one_without(tmp_path
 )
 def test_a_bug_says_if_its_run_is_not_small_yet(more: dict[str, Any], said: str) -> None:
     assert said in read(find(summarize([red("a"), small("a", None, events="209 gets", **more)]), "bugs"))
+
+
+def test_a_failure_that_was_not_shrunk_says_how_to_go_on() -> None:
+    said = "Not shrunk yet. If the budget ended first, run the same command with --resume."
+    assert said in read(find(summarize([red("a")]), "bugs"))
+    assert said not in read(find(summarize([red("a"), small("a", None, events="2 gets")]), "bugs"))

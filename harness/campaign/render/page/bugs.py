@@ -96,7 +96,7 @@ def _render_entry(entry: Entry, s: Summary) -> Markup:
     command, purpose = text.make_next_command(entry, s)
     rows = {
         "Status": _describe(entry, s),
-        "Shrunk to": run.small and _describe_small(run.small),
+        "Shrunk to": _describe_small(run.small) if run.small else _describe_unshrunk(entry),
         "Decisive event": run.small and run.small.clue and format_message(run.small.clue),
         "Stack": run.small and _make_list([el("code", each.strip()) for each in run.small.stack]),
         "Options": None if entry.needs else ", ".join(map("=".join, run.job.conditions.options.items())),
@@ -143,6 +143,13 @@ def _describe_small(small: SmallRun) -> Markup:
     return format_message(
         small.events + ("; `sunder shrink` on this run may remove more" if is_large else "")
     )
+
+
+def _describe_unshrunk(entry: Entry) -> Markup | None:
+    """The log does not record shrinking that the budget has stopped or prevented, so this names the condition."""
+    if entry.is_failure and entry.runs and entry.example.job.has_folder and not entry.is_accepted:
+        return format_message(f"Not shrunk yet. If the budget ended first, {RESUME}.")
+    return None
 
 
 def _link_commit(words: str, commit: Commit) -> Markup:
