@@ -2,6 +2,7 @@
 
 import math
 import statistics
+from collections.abc import Callable
 
 from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.harness.common.wording import format_seconds
@@ -13,6 +14,9 @@ from sunder.history.plural import count
 
 EXACT_SECONDS = 0.01
 """Bounds that are this close are shown as one time."""
+
+PHONE_WIDTH = 360
+MARGIN = WIDTH - RIGHT
 
 
 def in_words(time: Agreement) -> str:
@@ -66,8 +70,13 @@ def chart(time: Agreement) -> Markup:
     return join(
         heading("Convergence", in_words(time)),
         _draw_times(time) if len(time.rounds) > 1 else None,
-        figure(_draw_curve(time)),
+        figure(_draw_twice(lambda width: _draw_curve(time, width))),
     )
+
+
+def _draw_twice(draw: Callable[[int], Markup]) -> Markup:
+    """Draws a chart for wide screens and for phones. The styles show one of them."""
+    return join(el("div", draw(WIDTH), class_="on-wide"), el("div", draw(PHONE_WIDTH), class_="on-phone"))
 
 
 def _draw_times(time: Agreement) -> Markup:
@@ -92,16 +101,21 @@ def _draw_times(time: Agreement) -> Markup:
     legend = f"each {counted}: dark while replicas differed, light until they were seen to agree{siblings}"
     bars = [*map(make_bar, rounds)]
     title = f"The convergence time of each {counted}"
-    return figure(draw_bars(title, bars, format_seconds, limit=limit_seconds), legend)
+
+    def draw(width: int) -> Markup:
+        return draw_bars(title, bars, format_seconds, limit=limit_seconds, width=width, right=width - MARGIN)
+
+    return figure(_draw_twice(draw), legend)
 
 
-def _draw_curve(time: Agreement) -> Markup:
+def _draw_curve(time: Agreement, width: int) -> Markup:
     """Draws how many keys or token ranges differed at each time."""
+    right, detail = width - MARGIN, " between replicas, over time" if width == WIDTH else ""
     end = max(time.watched_seconds, time.limit_seconds or 0, 0.001)
     most = max(1, *(differing for _, differing in time.curve))
 
     def x(seconds: float) -> float:
-        return round(LEFT + (RIGHT - LEFT) * min(1, seconds / end), 1)
+        return round(LEFT + (right - LEFT) * min(1, seconds / end), 1)
 
     def y(differing: int) -> int:
         return math.floor(BOTTOM - (BOTTOM - TOP) * differing / most)
@@ -116,16 +130,16 @@ def _draw_curve(time: Agreement) -> Markup:
     steps = "".join(f"H{x(seconds)}V{y(differing)}" for seconds, differing in time.curve)
     title = f"Convergence: {in_words(time)}"
     return picture(
-        WIDTH,
+        width,
         HEIGHT,
         title,
         el("path", d=f"M{LEFT} {BOTTOM}V{y(time.curve[0][1])}{steps}V{BOTTOM}Z", class_="differing"),
-        el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{RIGHT}", class_="axis"),
+        el("path", d=f"M{LEFT} {TOP}V{BOTTOM}H{right}", class_="axis"),
         el("text", f"{most:,}", x=LEFT - 6, y=TOP + 4, text_anchor="end"),
         el("text", "0", x=LEFT - 6, y=BOTTOM + 4, text_anchor="end"),
         label_axis(f"last {time.after}" if time.is_quiet else "heal", LEFT),
-        label_axis(f"{time.unit} that differ between replicas, over time", WIDTH // 2),
-        label_axis(format_seconds(end), RIGHT),
+        label_axis(f"{time.unit} that differ{detail}", width // 2),
+        label_axis(format_seconds(end), right),
         None if time.seconds is None else mark(time.seconds, "agreed", TOP + 40, "axis"),
         None if time.limit_seconds is None else mark(time.limit_seconds, "limit", TOP - 8, "limit"),
         kind="agreement",

@@ -126,8 +126,14 @@ async function main() {
   const stack = timeline(root, run);
   const retheme = () => { patterns.clear(); stack.retheme(); };
   matchMedia("(prefers-color-scheme: dark)").addEventListener("change", retheme);
-  addEventListener("beforeprint", () => { retheme(); stack.draw(); });
-  addEventListener("afterprint", retheme);
+  // The styles of the screen still apply during `beforeprint`. So a class gives the charts the paper's colours and width.
+  for (const name of ["beforeprint", "afterprint"]) {
+    addEventListener(name, () => {
+      document.documentElement.classList.toggle("printing", name === "beforeprint");
+      retheme();
+      stack.draw();
+    });
+  }
   unfold(location.hash); // again, because the charts have moved all that follows them
 }
 

@@ -344,13 +344,17 @@ function leaderPanel(run) {
 
 // The operations that prove the chosen anomaly, one in each row. Those of the probes are only here.
 function witnessPanel(run) {
-  // On a narrow screen, the text is below the bar.
-  const below = innerWidth < 760 ? 14 : 0, high = 18 + below;
+  // On a narrow screen and on paper, the text is below the bar.
+  let below, high;
   return {
     name: "witness",
     title: "The anomaly",
     summary: () => run.witness.map((mark) => mark.text).join("; "),
-    height: () => run.witness.length * high + 4,
+    height(width) {
+      below = width < 720 ? 14 : 0;
+      high = 18 + below;
+      return run.witness.length * high + 4;
+    },
     draw(pen) {
       const { g, theme } = pen;
       run.witness.forEach((mark, row) => {

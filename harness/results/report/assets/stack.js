@@ -350,7 +350,7 @@ class Stack {
 
   size(view) {
     const width = view.canvas.clientWidth || this.root.clientWidth;
-    const height = view.panel.height();
+    const height = view.panel.height(width);
     const ratio = window.devicePixelRatio || 1;
     if (view.width === width && view.height === height && view.ratio === ratio) return;
     Object.assign(view, { width, height, ratio });

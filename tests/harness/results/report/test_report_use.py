@@ -101,6 +101,22 @@ def test_all_charts_are_drawn_without_scrolling(red, page):
     assert len(inked) > 5 and all(inked)
 
 
+@pytest.mark.parametrize("scheme", ["dark"])
+def test_the_charts_of_a_dark_page_are_drawn_for_white_paper_and_its_width(red, page):
+    show(page, red)
+    canvas = page.locator(".latency canvas")
+    measure = """(c) => {
+      const labels = new Uint32Array(c.getContext("2d").getImageData(0, 0, 100, c.height).data.buffer);
+      return [c.width, labels.reduce((most, pixel) => Math.max(most, pixel)) & 255];
+    }"""  # the width, and the red of the most opaque pixel of the labels
+    on_screen = canvas.evaluate(measure)
+    page.evaluate("dispatchEvent(new Event('beforeprint'))")
+    width, red_of_labels = canvas.evaluate(measure)
+    assert width <= 680 < on_screen[0] and red_of_labels < 128 < on_screen[1]
+    page.evaluate("dispatchEvent(new Event('afterprint'))")
+    assert canvas.evaluate(measure) == on_screen
+
+
 def test_each_operation_of_a_large_run_has_its_details(page, tmp_path):
     history = sample_runs.history(seconds=30, rate=1_300)
     put = [o for o in history.client if (o.f, o.type) == ("put", "ok")][-1]
@@ -132,9 +148,10 @@ def test_the_faults_and_the_charts_of_the_convergence_can_be_read(real, page, wi
     show(page, f"{real.as_uri()}#faults")
     assert page.evaluate("document.documentElement.scrollWidth") == width
     assert page.locator("#faults tbody th").first.bounding_box()["width"] > 200
-    charts = page.locator("#faults .agreement").all()
+    charts = page.locator("#faults .agreement:visible").all()
     assert len(charts) == 2
     for chart in charts:
         frame = chart.bounding_box()
+        assert frame["x"] + frame["width"] <= width
         for text in (each.bounding_box() for each in chart.locator("text").all()):
             assert text["height"] > 11 and text["x"] + text["width"] <= frame["x"] + frame["width"]
