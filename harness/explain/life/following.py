@@ -124,7 +124,7 @@ def _ask_questions(case: Case, judged: Trail | None, trail: Trail | None) -> Mis
     elif judged and violation:
         found = next(explain_violation(judged, case.faults, *violation), None)
     elif judged:
-        found = find_later_mistake(judged, case.faults)
+        found = find_later_mistake(judged, case)
     if violation and not found:
         return _blame_claim(trail, violation[1])
     is_complete = events and events[0].at_ns < 0 and has_change_log(case)

@@ -18,12 +18,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
 
+from sunder.harness.explain.case import Case
 from sunder.harness.explain.life.dynamo import repairs
 from sunder.harness.explain.life.dynamo.confirmations import find_early_confirmation
 from sunder.harness.explain.life.lanes import Trail
 from sunder.harness.explain.life.losses import find_destroyed_copy, find_last_loss, find_needed_copy
 from sunder.harness.explain.life.mistake import Mistake
-from sunder.harness.explain.life.quorums import find_weak_acknowledgement
+from sunder.harness.explain.life.quorums import find_unstored_write, find_weak_acknowledgement
 from sunder.harness.explain.life.reads import describe_unrepaired, find_wrong_answer
 from sunder.harness.explain.life.restarts import explain_restart, list_damages
 from sunder.harness.explain.life.waits import find_calm_ns, find_wait
@@ -31,10 +32,12 @@ from sunder.harness.explain.life.words import describe_moment, describe_time, de
 from sunder.harness.explain.run.fault_spans import FaultSpan
 
 
-def find_later_mistake(trail: Trail, faults: Sequence[FaultSpan]) -> Mistake | None:
+def find_later_mistake(trail: Trail, case: Case) -> Mistake | None:
+    faults = case.faults
     found = chain(
         find_early_confirmation(trail),
         find_weak_acknowledgement(trail),
+        find_unstored_write(trail, case),
         find_destroyed_copy(trail, faults),
         find_needed_copy(trail, faults),
         find_wrong_answer(trail),

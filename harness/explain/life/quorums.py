@@ -5,8 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from sunder.harness.common.wording import clock
+from sunder.harness.explain import answers
+from sunder.harness.explain.case import Case
 from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
+from sunder.harness.explain.life.subject import may_be_removed
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping
 
@@ -56,6 +59,20 @@ def _judge_quorum(trail: Trail, write: Operation, counted: Moment) -> Iterator[M
             f". The primary replicas are {', '.join(counted.primaries)}, and the client was promised PW={pw}."
         )
         yield Mistake([said], counted, f"too few for PW={pw}")
+
+
+def find_unstored_write(trail: Trail, case: Case) -> Iterator[Mistake]:
+    """Finds the acknowledgement of a put that no disk has ever had."""
+    write, name = trail.subject.write, trail.subject.name
+    if trail.lanes.source.name != "records" or write is None or (write.f, write.type) != ("put", "ok"):
+        return
+    is_unstored = not (
+        any(map(trail.is_gain, trail.moments)) or may_be_removed(trail.graph, write.invoke.value)
+    )
+    if is_unstored and (origin := answers.find_origin(case, write)):
+        answer = case.events[origin.answer]
+        said = f"At {clock(answer.at_ns)}, {answer.node} acknowledges {name}, which no node ever writes to its disk."
+        yield Mistake([said], origin.answer, "never stored", {origin.answer: f"sends its answer to {name}"})
 
 
 def find_quorum(trail: Trail, op: Operation, name: str) -> int:

@@ -44,7 +44,7 @@ def find_trail(case: Case, polls: Sequence[Event], copies: Ledger | None) -> Tra
         puts = [op for op in proof[::-1] if op.f == "put"]
         trails = (Trail(lanes, replace(subject, write=each)) for each in puts or [subject.write])
         return min(trails, key=lambda each: len(list_durable_copies(each, end_ns)))
-    if subject.write is None and (anomaly.key is None or any(op.f == "replica" for op in proof)):
+    if subject.write is None and (anomaly.key is None or any(op.f in ("replica", "answer") for op in proof)):
         subject = _find_lacked_write(lanes, replace(subject, lacking=lacking), before_ns)
     return Trail(lanes, subject)
 
