@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from functools import partial
 from itertools import islice, pairwise
 
 from sunder.harness.common.wording import clock, duration
@@ -36,10 +37,16 @@ def list_attempts(trail: Trail, lacking: str, healed_ns: int) -> list[Mistake]:
     sent = [each for each in list_messages(events, places) if lacking in (each.event.node, each.event.target)]
     copies = trail.list_copies(trail.lanes.find_state(end_ns))
     holders = [node for node, copy in copies.items() if copy == "record"]
+    ranges = count_token_ranges(events)
+    number = _find_range(encode_key(trail.graph.key), ranges)
+    own = [each for each in sent if _is_between(lacking, holders, each)]
+    exchanges = _list_exchanges(trail, holders, own, number, ranges)
+    if slow := _find_slow_exchange(trail, exchanges, number, healed_ns):
+        return [slow]
     return [
         *_find_ignored(trail, lacking, sent, healed_ns),
         *_find_waiting_hint(trail, lacking, sent),
-        *_find_exchange(trail, lacking, holders, sent, healed_ns),
+        *_find_exchange(trail, lacking, holders, exchanges, number),
         *_find_read(trail, lacking, begin.place),
     ] or [*_find_missing_hint(trail, lacking)]
 
@@ -121,37 +128,37 @@ def _find_missing_hint(trail: Trail, lacking: str) -> Iterator[Mistake]:
         yield Mistake([said], last, f"{lacking} gets no hint", dict[Place, str]([*rows.items()][-SHOWN_MAX:]))
 
 
-def _find_exchange(
-    trail: Trail, lacking: str, holders: Sequence[str], sent: Sequence[Sent], healed_ns: int
-) -> Iterator[Mistake]:
-    """Finds the last attempts of anti-entropy between the replica and the holders, for the key's token range."""
-    ranges, pair = count_token_ranges(trail.lanes.events), f"{lacking} and {' or '.join(holders)}"
-    number = _find_range(encode_key(trail.graph.key), ranges)
-    since_ns = {
-        e.node: e.at_ns
-        for e in trail.moments
-        if e.node in holders and trail.has(e.now.record) and trail.is_gain(e)
-    }
-
-    def is_with_holder(each: Sent) -> bool:
-        ends = {each.event.node, each.event.target}
-        return lacking in ends and not ends.isdisjoint(holders)
-
-    exchanges = [
+def _list_exchanges(
+    trail: Trail, holders: Sequence[str], sent: Sequence[Sent], number: int, ranges: int
+) -> list[list[Sent]]:
+    """Returns the exchanges about the key's token range that a holder has joined after it had got the write."""
+    gains = (e for e in trail.moments if e.node in holders and trail.has(e.now.record) and trail.is_gain(e))
+    since_ns = {each.node: each.at_ns for each in gains}
+    return [
         each
-        for each in _group_exchanges([*filter(is_with_holder, sent)], number, ranges)
+        for each in _group_exchanges(sent, number, ranges)
         if since_ns.get(each[0].event.node, since_ns.get(each[0].event.target, 0)) <= each[0].event.at_ns
     ]
+
+
+def _is_between(lacking: str, holders: Sequence[str], sent: Sent) -> bool:
+    ends = {sent.event.node, sent.event.target}
+    return lacking in ends and not ends.isdisjoint(holders)
+
+
+def _find_exchange(
+    trail: Trail, lacking: str, holders: Sequence[str], exchanges: Sequence[Sequence[Sent]], number: int
+) -> Iterator[Mistake]:
+    """Finds the last attempts of anti-entropy between the replica and the holders, for the key's token range."""
+    pair = f"{lacking} and {' or '.join(holders)}"
     ended = [
         each
         for each in exchanges
         if len(each) > 1 and each[-1].event.at_ns < trail.subject.end_ns - ANSWER_NS
     ]
-    if slow := _find_slow_exchange(trail, exchanges, number, healed_ns):
-        yield slow
-    elif ended:
+    if ended:
         last = max(ended[-4:], key=lambda each: (len(each), each[0].place))
-        shown = last[:2] + last[2:][2 - SHOWN_MAX :]
+        shown = *last[:2], *last[2:][2 - SHOWN_MAX :]
         rows: dict[Place, str] = {each.place: _describe(trail, each, number) for each in shown}
         end = last[-1]
         said = (
@@ -167,7 +174,7 @@ def _find_exchange(
             events, range(bisect_right(events, trail.subject.end_ns, key=_get_time))[::-1]
         )
         roots = (e for e in earlier if isinstance(e.message, messages.Roots) and number in e.message.ranges)
-        for last in islice(filter(is_with_holder, roots), 1):
+        for last in islice(filter(partial(_is_between, lacking, holders), roots), 1):
             did = _describe(trail, last, number)
             said = (
                 f"Anti-entropy between {pair} has finished no comparison of token range {number} since they differed. The last attempt "

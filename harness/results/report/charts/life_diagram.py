@@ -18,8 +18,8 @@ BOX_WIDTH, BOX_HEIGHT, COLUMN_WIDTH, TRACK_HEIGHT = 168, 58, 208, 70
 GUTTER_WIDTH, ARC_WIDTH, LETTERS_MAX = 72, 11, 22
 LANE_WIDTH, MIDDLE = 64, 14
 
-WAIT_NS = 1_000_000_000
-"""Rows have equal heights. So a row of its own says how much time has passed, if it is more than this."""
+WAIT_NS, WAIT_SHARE = 1_000_000_000, 0.2
+"""Rows have equal heights. So a row of its own says how much time has passed, if it exceeds this time and this share of all."""
 
 
 def draw(life: Life) -> Markup:
@@ -162,9 +162,10 @@ def _draw_lanes(life: Life) -> Markup:
 
 
 def _add_waits(rows: Sequence[Row]) -> Iterator[Row]:
+    wait_ns_min = max(WAIT_NS, WAIT_SHARE * (rows[-1].at_ns - rows[0].at_ns))
     yield rows[0]
     for earlier, row in pairwise(rows):
-        if (wait_ns := row.at_ns - earlier.at_ns) > WAIT_NS:
+        if (wait_ns := row.at_ns - earlier.at_ns) > wait_ns_min:
             copies, text = earlier.after, f"{duration(wait_ns)} later"
             yield Row(
                 at_ns=0, text=text, kind="wait", before=copies, after=copies, disturbed=earlier.disturbed
