@@ -106,10 +106,10 @@ def _has_wrong_replica(case: Case) -> bool:
 
 def _is_whole(case: Case, trail: Trail) -> bool:
     """Whether the lanes have enough to blame a node."""
-    lanes = trail.lanes
+    lanes, write = trail.lanes, trail.subject.write
     if not lanes.moments or lanes.known_ns <= trail.subject.end_ns or lanes.source.name == "copies":
         return False
-    has_beginning = lanes.source.name != "steps" or case.events[0].at_ns < 0
+    has_beginning = lanes.source.name != "steps" or case.events[0].at_ns < (write.invoke.time if write else 0)
     has_replicas = lanes.source.is_change_log or bool(lanes.primaries)
     return has_beginning and has_replicas and len(lanes.history.header.nodes) <= NODES_MAX
 
@@ -185,7 +185,9 @@ def _draw(case: Case, trail: Trail, mistake: Mistake) -> Life | None:
         if not (moment and version and version.dot and moment.record.clock):
             return "", ""
         # If steps are missing, the first known record with a value may be a much later one.
-        is_first = (moment.event is not None and not is_cut) or version.dot in moment.record.clock
+        is_first = (
+            moment.event is not None and case.events[0].at_ns < 0
+        ) or version.dot in moment.record.clock
         return lanes.write_dot(version.dot), lanes.write_clock(moment.record) if is_first else ""
 
     involved = {*lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}

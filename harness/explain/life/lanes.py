@@ -212,8 +212,13 @@ class Lanes:
     @cached_property
     def first_records(self) -> dict[Any, tuple[Moment, Version]]:
         """The first moment with each value, and its version."""
+
+        def rank(moment: Moment) -> tuple[bool, int]:
+            # With inexact times, a receiver may seem to come before the coordinator.
+            return moment.kind == "message", moment.at_ns + moment.error_ns * (1 if moment.sender else -1)
+
         found: dict[Any, tuple[Moment, Version]] = {}
-        for moment in sorted(self.moments, key=lambda each: each.kind == "message"):
+        for moment in sorted(self.moments, key=rank):
             for version in moment.record.versions:
                 if version.name != TOMBSTONE:
                     found.setdefault(version.name, (moment, version))

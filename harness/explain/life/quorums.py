@@ -10,6 +10,7 @@ from sunder.harness.explain.case import Case
 from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
 from sunder.harness.explain.life.subject import may_be_removed
+from sunder.harness.explain.life.words import describe_moment
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping
 
@@ -62,17 +63,26 @@ def _judge_quorum(trail: Trail, write: Operation, counted: Moment) -> Iterator[M
 
 
 def find_unstored_write(trail: Trail, case: Case) -> Iterator[Mistake]:
-    """Finds the acknowledgement of a put that no disk has ever had."""
-    write, name = trail.subject.write, trail.subject.name
-    if trail.lanes.source.name != "records" or write is None or (write.f, write.type) != ("put", "ok"):
+    """Finds the acknowledgement of a put that no node has ever stored."""
+    write, name, lanes = trail.subject.write, trail.subject.name, trail.lanes
+    if write is None or (write.f, write.type) != ("put", "ok") or write.invoke.value in lanes.first_records:
         return
-    is_unstored = not (
-        any(map(trail.is_gain, trail.moments)) or may_be_removed(trail.graph, write.invoke.value)
-    )
-    if is_unstored and (origin := answers.find_origin(case, write)):
-        answer = case.events[origin.answer]
-        said = f"At {clock(answer.at_ns)}, {answer.node} acknowledges {name}, which no node ever writes to its disk."
-        yield Mistake([said], origin.answer, "never stored", {origin.answer: f"sends its answer to {name}"})
+    during = (e for e in lanes.moments if write.invoke.time <= e.latest_ns and e.earliest_ns <= write.end_ns)
+    # The quorums of other writes in that time are for records with a new version.
+    older = {version for e in lanes.moments if e.at_ns < write.invoke.time for version in e.record.versions}
+    quorums = [each for each in during if each.kind == "quorum" and older.issuperset(each.record.versions)]
+    if len({each.node for each in quorums}) == 1:
+        said = f"{describe_moment(trail, quorums[0])}. It counts that for {name}, but the record lacks it, and no node ever stores it."
+        yield Mistake([said], quorums[0], f"without {name}")
+    is_seen = lanes.source.name == "steps" or not may_be_removed(trail.graph, write.invoke.value)
+    is_stored = lanes.source.name == "records" and any(map(trail.is_gain, trail.moments))
+    if lanes.source.name in ("steps", "records") and is_seen and not is_stored:
+        for origin in filter(None, [answers.find_origin(case, write)]):
+            answer = case.events[origin.answer]
+            said = f"At {clock(answer.at_ns)}, {answer.node} acknowledges {name}, which no node ever writes to its disk."
+            yield Mistake(
+                [said], origin.answer, "never stored", {origin.answer: f"sends its answer to {name}"}
+            )
 
 
 def find_quorum(trail: Trail, op: Operation, name: str) -> int:

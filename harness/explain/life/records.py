@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from sunder.harness.common.wording import clock, items, plain
-from sunder.harness.explain.life.lanes import Dot, Moment, Record, Trail, Version
+from sunder.harness.explain.life.lanes import TOMBSTONE, Dot, Moment, Record, Trail, Version
 from sunder.harness.explain.life.mistake import Mistake
 from sunder.harness.explain.life.restarts import find_crash, may_lose
 from sunder.harness.explain.life.subject import may_be_removed
@@ -44,6 +44,7 @@ def list_wrong_records(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Wr
         yield from _find_reused_dot(trail)
         yield from _find_short_clock(trail)
         yield from _find_false_cover(trail)
+        yield from _find_ignored_context(trail)
     elif lanes.source.is_change_log:
         yield from _find_older_timestamp(trail)
     yield from _find_false_sibling(trail)
@@ -131,6 +132,27 @@ def _find_short_clock(trail: Trail) -> Iterator[Wrong]:
                 yield Wrong(
                     moment, f"{said}, although a clock from which it was made did.", f"forgets {value}"
                 )
+
+
+def _find_ignored_context(trail: Trail) -> Iterator[Wrong]:
+    """Finds a new version that does not replace the old value, although its client had read that value."""
+    subject, graph = trail.subject, trail.graph
+    write, old = subject.write, subject.old
+    if write is None or graph.truncated or old == subject.value or not trail.lanes.find_dot(old):
+        return
+    said = f"The client of {subject.name} had read {old}, but this record does not replace it."
+    overlapping = [op for op in graph.deletes if op.index < write.end and write.index < op.end]
+    for moment in trail.moments if old in graph.covers(write) else ():
+        if write.f == "put":
+            is_new = subject.value in moment.record.values and old not in moment.record.values
+            is_wrong = is_new and not trail.covers(moment.record, old)
+        else:  # a tombstone has no id, so only its time tells which delete has made it
+            new = {*moment.record.versions} - {*moment.was.record.versions}
+            is_made = moment.cause == "write" and not moment.message and any(e.name == TOMBSTONE for e in new)
+            is_own = overlapping == [write] and write.invoke.time <= moment.at_ns <= write.end_ns
+            is_wrong = is_made and is_own and not trail.has(moment.record)
+        if is_wrong and not moment.record.is_truncated:
+            yield Wrong(moment, said, f"does not replace {old}")
 
 
 def _find_false_cover(trail: Trail) -> Iterator[Wrong]:

@@ -56,7 +56,8 @@ class Rows:
         trail, subject = self._trail, self._trail.subject
         changes = [e for e in trail.moments if e.was != e.now]
         turns = [each for each in changes if trail.is_gain(each) or trail.is_loss(each)]
-        center = next(map(self._order, [*self._blamed, *turns]), (NEVER, 0, 0))
+        written = (subject.write.end_ns if subject.write else NEVER, 0, 0)
+        center = next(map(self._order, [*self._blamed, *turns]), written)
         earlier = [each for each in changes if self._order(each) < center]
         yield from turns[:1]
         for place in self._blamed:  # what that node had before
@@ -72,7 +73,7 @@ class Rows:
         first_old, _ = trail.lanes.first_records.get(subject.old, (None, None))
         yield from [first_old] if first_old and first_old.at_ns <= subject.end_ns else ()
         yield from [each for each in changes if each.node == subject.lacking][-1:]
-        yield from earlier[::-1][: NEAR_MAX if turns else ROWS_MAX]
+        yield from earlier[::-1][: NEAR_MAX if turns or self._blamed else ROWS_MAX]
 
     def _word(self, place: Place) -> Row:
         if isinstance(place, Moment):

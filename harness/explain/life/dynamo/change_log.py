@@ -54,7 +54,7 @@ def list_moments(events: Sequence[Event], key: bytes) -> Iterator[Moment]:
     for at, event, step in list_steps(events, key):
         if isinstance(step, Started):
             # A restart of a node without a known state means that the capture has lost its beginning.
-            if event.node in held or event.at_ns < 0:
+            if event.node in held or key in step.records or event.at_ns < 0:
                 if key in step.records or event.node not in held:
                     held[event.node] = decode(step.records.get(key, b""))
                 hints = tuple((target, decode(hint)) for target, of, hint in step.hints if of == key)

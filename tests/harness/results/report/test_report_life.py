@@ -26,7 +26,7 @@ from sunder.store.replica import pack_payload
 from sunder.store.versions import EMPTY, Record, Version
 
 MS = 1_000_000
-HEADER = Header(system="dynamo", nodes=("n1", "n2"), guarantees={"lost_writes": "causal"})
+HEADER = Header(system="dynamo", nodes=("n1", "n2"), guarantees={"lost_writes": "causal", "siblings": True})
 
 
 def put(value: int, *context: int) -> str:
@@ -41,15 +41,15 @@ def record(actor: int, value: int) -> Record:
     return Record(((actor, 1, 0),), (Version(actor, 1, 0, b'{"id":%d}' % value),))
 
 
-def judge(text: str) -> tuple[History, Result]:
+def judge(text: str, checker: str = "lost_writes") -> tuple[History, Result]:
     history = History(
         HEADER, [msgspec.structs.replace(e, time=MS * (at + 1)) for at, e in enumerate(parse(text).events)]
     )
-    return history, sample_runs.results(*check_all(history, ["lost_writes"]))
+    return history, sample_runs.results(*check_all(history, [checker]))
 
 
-def explain(text: str, evidence: Evidence) -> explanation.Explanation:
-    history, result = judge(text)
+def explain(text: str, evidence: Evidence, checker: str = "lost_writes") -> explanation.Explanation:
+    history, result = judge(text, checker)
     return explanation.explain(RunData(history, result.anomalies), result.anomalies[0], (), evidence)
 
 
@@ -140,6 +140,26 @@ def test_a_real_node_that_sends_a_wrong_record_is_blamed_and_not_the_one_that_me
     assert found.node == "n2" and "n2 sends Write with 2 {a:1 b:1} to n1" in found.clues[0]
 
 
+def test_a_coordinator_that_counts_a_quorum_for_a_record_without_the_put_is_blamed() -> None:
+    counted = Noted(
+        6 * MS + 500, 1, steps.Counted(b"b/x", versions.encode(record(7, 1)), 1, ["n2"], 1, ("n2",))
+    )
+    polls = [report("n1"), report("n2", State(9 * MS, "write", record(7, 1)), steps=(counted,))]
+    found = explain(put(1) + put(2) + get(1), Evidence(polls=polls))
+    assert found.node == "n2" and "It counts that for put 2" in found.clues[0]
+
+
+def test_a_coordinator_that_ignores_the_context_is_blamed_and_not_the_replica_that_then_keeps_both() -> None:
+    both = Record(((7, 1, 0), (8, 1, 0)), (*record(7, 1).versions, *record(8, 2).versions))
+    merged = State(3 * MS, "write", both, ("Write", "n2"), record(8, 2))
+    polls = [
+        report("n1", State(9 * MS, "write", record(7, 1)), merged),
+        report("n2", State(7 * MS, "write", record(8, 2))),
+    ]
+    found = explain(put(1) + put(2, 1) + get(1, 2), Evidence(polls=polls), "siblings")
+    assert (found.node, found.at_ns) == ("n2", 3 * MS) and "does not replace it" in found.clues[0]
+
+
 def test_a_real_node_that_deletes_an_undelivered_hint_is_blamed() -> None:
     hint = versions.encode(record(7, 1))
     own = (
@@ -151,7 +171,8 @@ def test_a_real_node_that_deletes_an_undelivered_hint_is_blamed() -> None:
     assert (found.node, found.at_ns) == ("n2", 3 * MS) and "deletes its hint for n1" in found.clues[0]
 
 
-def test_a_repair_that_overwrites_a_value_is_decisive_and_not_the_next_put() -> None:
+@pytest.mark.parametrize("has_beginning", [True, False])
+def test_a_repair_that_overwrites_a_value_is_decisive_and_not_the_next_put(has_beginning: bool) -> None:
     def step(at_ms: int, node: str, step: steps.Step) -> Event:
         return Event(at_ms * MS, "step", node, "", steps.encode(step))
 
@@ -160,7 +181,7 @@ def test_a_repair_that_overwrites_a_value_is_decisive_and_not_the_next_put() -> 
 
     # The put takes the next counter of n1's actor, so its clock covers the overwritten value.
     after_put = Record(((7, 2, 0), (8, 1, 0)), (Version(7, 2, 0, b'{"id":3}'),))
-    events = [step(-1, node, steps.Started({}, [], 8)) for node in HEADER.nodes]
+    events = [step(-1 if has_beginning else 0, node, steps.Started({}, [], 8)) for node in HEADER.nodes]
     events += [
         change(1, record(7, 1), "write"),
         change(4, record(8, 2), "read"),
