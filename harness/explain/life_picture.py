@@ -63,8 +63,6 @@ class Life(msgspec.Struct, frozen=True, kw_only=True):
     rows: list[Row] = []
     fault_lines: list[int] = []
     """The history lines of the faults in the rows, the most relevant first."""
-    unknown: str = ""
-    """Says what the lanes cannot show."""
 
     @property
     def title(self) -> str:

@@ -4,7 +4,7 @@ The history says which write replaced which. A source of evidence says what the 
 moments. The decisive event is the first moment that contradicts the history, and never the read that noticed it. If the
 source cannot tell the node or the moment, the result is an interval. The page draws each replica as a lane.
 
-following    puts the parts together, for a red run or for a green one
+following    puts the parts together
 trails       finds the key of an anomaly and builds its lanes; subject finds the write
 sources/     turns disk writes and replica reads into moments; dynamo/ does that for the built-in store's change log
 lanes        knows what each node held at each moment
@@ -16,7 +16,8 @@ questions    asks for a mistake that has left no wrong record; each answer is a 
   reads      an answer without the write
   waits      where the time went while a replica was behind
 files        follows copies through the files of a node, for saving (a step of a change log) and durability (any write)
-graph        chooses the versions around the failure
-rows         chooses the moments around the failure
+drawing      makes the picture, for a red run or for a green one
+  graph      chooses the versions around the failure
+  rows       chooses the moments around the failure
 words        describes a moment
 """

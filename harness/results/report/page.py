@@ -18,7 +18,7 @@ from sunder.harness.explain import explanation
 from sunder.harness.explain.case import list_lines
 from sunder.harness.explain.explanation import Evidence
 from sunder.harness.explain.focus import Step
-from sunder.harness.explain.life.following import follow_siblings
+from sunder.harness.explain.life.drawing import draw_siblings
 from sunder.harness.explain.life_picture import Life
 from sunder.harness.explain.run import client_operations, fault_spans, selection
 from sunder.harness.explain.run.run_data import RunData
@@ -105,7 +105,7 @@ def render(
     if command and all(each.command != command for each in steps):
         commands.append(Step("Run the same test with the same seed", command))
     advice = _next_step(commands[0], history.header, environment) if commands else Markup()
-    explained, life = Markup(), follow_siblings(history) if result.verdict is Valid.VALID else None
+    explained, life = Markup(), draw_siblings(history) if result.verdict is Valid.VALID else None
     if worst and not run.malformed:
         others = [anomaly for verdict, anomaly in shown[1:] if verdict.fails]
         keep(found := explanation.explain(run, worst, lines.lines, evidence, others))
