@@ -10,12 +10,14 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+import msgspec
 import pytest
 from node_processes import NodeProcesses
 from strangers import hello
 from waiting import wait_for
 
 from sunder.store import messages, versions
+from sunder.store.changes import BODY_BYTES_MAX, Query, Report
 from sunder.store.server.peers import frame_content
 
 HEAD = "Host: x\r\nContent-Length: {}\r\n\r\n"
@@ -34,6 +36,18 @@ def test_a_value_written_through_one_node_can_be_read_through_another(ring: Node
     assert ring.put("a", "greeting/1", b"hello").status == 204
     reply = ring.get("b", "greeting/1")
     assert (reply.status, reply.body) == (200, b"hello")
+
+
+def test_nodes_report_their_quorums_and_the_messages_behind_their_changes(ring: NodeProcesses) -> None:
+    def ask(name: str) -> Report:
+        query = msgspec.json.encode(Query(60 * 10**9, ["steps/1"], with_steps=True))
+        return msgspec.json.decode(ring.ask(name, "POST", "/admin/changes", query).body, type=Report)
+
+    assert ring.put("a", "steps/1", b"x" * 500).status == 204
+    [counted] = (each.step for each in ask("a").steps or () if each.step.key == b"steps/1")
+    assert versions.decode(counted.record).versions[0].body == b"x" * BODY_BYTES_MAX
+    *_, change = ask(max(counted.confirmed)).states["steps/1"]
+    assert (change.source, change.incoming) == (("Write", "a"), change.record)
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,7 @@ class Rows:
             *map(self._word, sorted(places, key=self._order)),
             *map(self._add_copies, self._word_clients()),
         ]
-        faults = self._choose_faults(rows)
+        faults = self._choose_faults(places, rows)
         rows = sorted([*self._word_faults(faults, max(e.at_ns for e in rows)), *rows], key=lambda e: e.at_ns)
         rows = [replace(each, disturbed=_list_disturbed(self._faults, each.at_ns)) for each in rows]
         return rows, [each.line for each in faults]
@@ -113,7 +113,8 @@ class Rows:
     def _word_clients(self) -> Iterator[Row]:
         """Yields the answers that show what is wrong. If no coordinator's steps are known, also the write's acknowledgement."""
         subject = self._trail.subject
-        if (write := subject.write) and write.type == "ok" and not self._trail.lanes.source.is_change_log:
+        write = None if self._trail.lanes.source.is_change_log else subject.write
+        if write and write.type == "ok" and write != subject.earlier:
             yield Row(at_ns=write.end_ns, node=write.node or "", text=f"acknowledges {subject.name}")
         for op in filter(None, (subject.earlier, subject.seen)):
             shown = [plain(each, 20) for each in subject.sort(list_shown(op, subject.graph.key) or ())]
@@ -126,22 +127,26 @@ class Rows:
             text = f"still lacks {subject.name or 'a write'}"
             yield Row(at_ns=subject.end_ns, node=subject.lacking, text=text, kind="witness")
 
-    def _choose_faults(self, rows: Sequence[Row]) -> list[FaultSpan]:
+    def _choose_faults(self, places: Sequence[Place], rows: Sequence[Row]) -> list[FaultSpan]:
         """Returns the faults between the first row and the last event of the mistake, on the nodes that have lanes."""
         trail, subject = self._trail, self._trail.subject
         marked = [each for each in rows if each.is_decisive] or [each for each in rows if each.mark]
-        wrong_ns = self._mistake.period_ns or (marked[-1].at_ns if marked else subject.end_ns,) * 2
-        end_ns = max([wrong_ns[1], *(self._order(each)[0] for each in self._texts)])
-        writes = filter(None, (subject.write, subject.graph.puts.get(subject.old)))
-        periods_ns = [(op.invoke.time, op.end_ns) for op in writes]
+        wrong_ns = marked[-1].at_ns if marked else subject.end_ns
+        # A fault, and no step, may have destroyed these copies.
+        losses = [e for e in places if isinstance(e, Moment) and e.kind != "change" and trail.is_loss(e)]
+        periods_ns = [
+            *((op.invoke.time, op.end_ns) for op in filter(None, [subject.write])),
+            self._mistake.period_ns or (wrong_ns, wrong_ns),
+            *((each.at_ns - each.unseen_ns, each.at_ns) for each in losses if each.kind != "disk write"),
+            *((op.invoke.time, op.end_ns) for op in filter(None, [subject.graph.puts.get(subject.old)])),
+        ]
         begin_ns = min([*(each.at_ns for each in rows), *(begin for begin, _ in periods_ns)])
+        end_ns = max([*(self._order(each)[0] for each in self._texts), *(end for _, end in periods_ns)])
         nodes = {*trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
         during = (e for e in self._faults if e.start_ns <= end_ns and e.find_last_ns() >= begin_ns)
         own = [each for each in during if nodes & {*each.effects}]
         node = subject.lacking or (marked[-1].node if marked else "")
-        return rank_faults(own, [*periods_ns[:1], (wrong_ns[0], wrong_ns[1]), *periods_ns[1:]], node)[
-            :FAULTS_MAX
-        ]
+        return rank_faults(own, periods_ns, node)[:FAULTS_MAX]
 
     def _word_faults(self, faults: Sequence[FaultSpan], last_ns: int) -> Iterator[Row]:
         for each in sorted(faults, key=FaultSpan.find_last_ns):
