@@ -43,7 +43,7 @@ class Query(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Adds the other steps of that time, and the message that brought each change."""
 
 
-class State(msgspec.Struct, frozen=True, array_like=True, gc=False, omit_defaults=True):
+class State(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A record that a key had, since `age_ns` ago."""
 
     age_ns: int

@@ -187,8 +187,10 @@ class Excuses:
 
     def excuse(self, incident: Incident, count: int = 1) -> Cover | None:
         """Returns the cover that excuses an incident, or None. Counts an excused incident `count` times for the report."""
-        cover = next(self.list_covers(incident), None)
-        if cover is not None:
+        covers = self.list_covers(incident)
+        if (cover := next(covers, None)) is not None:
+            if cover.episode.harm == Harm.CLOCK:  # any other fault is the likelier cause
+                cover = next((each for each in covers if each.episode.harm != Harm.CLOCK), cover)
             self._counts[cover.excuse] += count
             if cover.excuse not in self._examples:
                 self._examples[cover.excuse] = f"{incident}, after the {cover.episode}"

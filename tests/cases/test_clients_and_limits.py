@@ -1,5 +1,6 @@
 """Failed operations, limits and the paths of clients: a broken database is not valid, and a correct one is not accused."""
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -22,9 +23,10 @@ def simulate(folder: Path, options: str, **variables: str) -> dict[str, Any]:
 def test_a_correct_database_has_every_failed_operation_explained_and_every_proof_has_a_scope(
     tmp_path: Path,
 ) -> None:
-    result = simulate(tmp_path, f"--time 8s {KILL}")
+    with_skew = KILL.replace("}]", "}, {at: 3.01s, fault: skew, offsets: {n2: 2s}, for: 2s}]")
+    result = simulate(tmp_path, f"--time 8s {with_skew}")
     assert result["verdict"] == "valid", result["message"]
-    assert "explained (kill: " in select_obligations(result, "met")["errors"]
+    assert re.search(r"explained \(kill: \d+\)", select_obligations(result, "met")["errors"])
     assert all(each["scope"]["count"] and each["scope"]["nodes"] for each in result["obligations"])
     assert (
         "passed for replication, clients"

@@ -40,13 +40,13 @@ def test_a_value_written_through_one_node_can_be_read_through_another(ring: Node
 
 def test_nodes_report_their_quorums_and_the_messages_behind_their_changes(ring: NodeProcesses) -> None:
     def ask(name: str) -> Report:
-        query = msgspec.json.encode(Query(60 * 10**9, ["steps/1"], with_steps=True))
+        query = msgspec.json.encode(Query(60 * 10**9, ["b/steps/1"], with_steps=True))
         return msgspec.json.decode(ring.ask(name, "POST", "/admin/changes", query).body, type=Report)
 
     assert ring.put("a", "steps/1", b"x" * 500).status == 204
-    [counted] = (each.step for each in ask("a").steps or () if each.step.key == b"steps/1")
+    [counted] = (each.step for each in ask("a").steps or () if each.step.key == b"b/steps/1")
     assert versions.decode(counted.record).versions[0].body == b"x" * BODY_BYTES_MAX
-    *_, change = ask(max(counted.confirmed)).states["steps/1"]
+    *_, change = ask(max(counted.confirmed)).states["b/steps/1"]
     assert (change.source, change.incoming) == (("Write", "a"), change.record)
 
 
