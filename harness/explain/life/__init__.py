@@ -8,7 +8,7 @@ following    puts the parts together
 trails       finds the key of an anomaly and builds its lanes; subject finds the write
 sources/     turns disk writes and replica reads into moments; dynamo/ does that for the built-in store's change log
 lanes        knows what each node held at each moment
-first_wrong  decides which replica went wrong first; records finds the candidates
+first_wrong  decides which replica went wrong first; records finds the wrong ones, and suspects the doubts
 questions    asks for a mistake that has left no wrong record; each answer is a `Mistake`
   quorums    an acknowledgement with too few copies
   losses     a destroyed copy

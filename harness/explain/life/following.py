@@ -18,7 +18,7 @@ from sunder.harness.explain.life.lanes import NODES_MAX, Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.questions import explain_violation, find_later_mistake
 from sunder.harness.explain.life.records import find_wrong_item
-from sunder.harness.explain.life.sources import copies, has_change_log
+from sunder.harness.explain.life.sources import copies, has_change_log, is_eventual
 from sunder.harness.explain.life.trails import find_trail
 from sunder.harness.explain.life.words import describe_step
 from sunder.harness.explain.story import describe_event
@@ -46,11 +46,8 @@ def _has_wrong_replica(case: Case) -> bool:
     history, checker = case.run.history, case.anomaly.checker
     if history.header.guarantees.get("lost_writes") == "causal":
         return checker != Sessions.name
-    is_ordered = history.header.guarantees.keys() & {"linearizability", "sequential"}
     is_about_state = checker == "lost_writes" or find_checker(checker).subject == "replicas"
-    # With a capture and no replica reads, the answer is the best evidence of what its node held.
-    has_only_answers = bool(case.events) and not history.select_observations("replica")
-    return is_about_state and not (is_ordered or has_only_answers or history.header.world == "foreign")
+    return is_about_state and is_eventual(history) and history.header.world != "foreign"
 
 
 def _search_files(case: Case, end_ns: int) -> copies.Search | None:
@@ -90,8 +87,7 @@ def _is_whole(case: Case, trail: Trail) -> bool:
     if not lanes.moments or lanes.known_ns <= trail.subject.end_ns or lanes.source.name == "copies":
         return False
     has_beginning = lanes.source.name != "steps" or case.events[0].at_ns < (write.invoke.time if write else 0)
-    has_replicas = lanes.source.is_change_log or bool(lanes.primaries)
-    return has_beginning and has_replicas and len(lanes.history.header.nodes) <= NODES_MAX
+    return has_beginning and len(lanes.history.header.nodes) <= NODES_MAX
 
 
 def _ask_questions(case: Case, judged: Trail | None, trail: Trail | None) -> Mistake | None:
@@ -103,7 +99,7 @@ def _ask_questions(case: Case, judged: Trail | None, trail: Trail | None) -> Mis
         found = next(filter(None, (find_wrong_item(judged, each) for each in changes)), None)
     elif judged and violation:
         found = next(explain_violation(judged, case.faults, *violation), None)
-    elif judged:
+    elif judged and (judged.lanes.primaries or judged.lanes.source.is_change_log):
         found = find_later_mistake(judged, case)
     if violation and not found:
         return _blame_claim(trail, violation[1])

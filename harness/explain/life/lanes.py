@@ -146,6 +146,8 @@ class Source:
     """The periods in which a change log lacks the steps of a node."""
     replicas: Sequence[str] = ()
     """The nodes that must keep the key, if the history does not name them."""
+    logs_first: bool = False
+    """Whether the node that gets a put usually writes it to its disk before any other node does."""
     lacks: str = ""
     """Says what this source cannot show."""
 

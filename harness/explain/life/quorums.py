@@ -11,6 +11,7 @@ from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
 from sunder.harness.explain.life.subject import may_be_removed
 from sunder.harness.explain.life.words import describe_moment
+from sunder.harness.explain.values import Pattern
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping
 
@@ -74,9 +75,12 @@ def find_unstored_write(trail: Trail, case: Case) -> Iterator[Mistake]:
     if len({each.node for each in quorums}) == 1:
         said = f"{describe_moment(trail, quorums[0])}. It counts that for {name}, but the record lacks it, and no node ever stores it."
         yield Mistake([said], quorums[0], f"without {name}")
-    is_seen = lanes.source.name == "steps" or not may_be_removed(trail.graph, write.invoke.value)
-    is_stored = lanes.source.name == "records" and any(map(trail.is_gain, trail.moments))
-    if lanes.source.name in ("steps", "records") and is_seen and not is_stored:
+    pattern = Pattern(trail.graph.key, [write.invoke.value])
+    may_be_written = (each.kind == "write" and pattern.may_match(each.content) for each in lanes.events)
+    is_replaced = any(map(trail.is_gain, trail.moments)) or may_be_removed(trail.graph, write.invoke.value)
+    if lanes.source.name == "steps" or (
+        lanes.source.name == "records" and not (is_replaced or any(may_be_written))
+    ):
         for origin in filter(None, [answers.find_origin(case, write)]):
             answer = case.events[origin.answer]
             said = f"At {clock(answer.at_ns)}, {answer.node} acknowledges {name}, which no node ever writes to its disk."

@@ -16,7 +16,7 @@ from sunder.harness.common.wording import clock, items, plain
 from sunder.harness.explain.life.lanes import TOMBSTONE, Dot, Moment, Record, Trail, Version
 from sunder.harness.explain.life.mistake import Mistake
 from sunder.harness.explain.life.restarts import find_crash, may_lose
-from sunder.harness.explain.life.subject import may_be_removed
+from sunder.harness.explain.life.subject import list_shown, may_be_removed
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping
@@ -55,13 +55,13 @@ def list_wrong_records(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Wr
 def _list_lasting(trail: Trail, is_wrong: Callable[[Record], object]) -> list[Moment]:
     """Returns the moments with a wrong record.
 
-    Without a change log, only a replica counts, and only a state that lasts. A hint, a record that two writes have cut
+    Without a change log, only a state that lasts counts. A hint, a record that two writes have cut
     in half, and a late answer can all look wrong for a moment.
     """
     if trail.lanes.source.is_change_log:
         return [each for each in trail.moments if is_wrong(each.record)]
     right = {each.node: each.place for each in trail.moments if not is_wrong(each.record)}
-    return [e for e in trail.moments if e.node in trail.lanes.primaries and e.place > right.get(e.node, -1)]
+    return [each for each in trail.moments if each.place > right.get(each.node, -1)]
 
 
 def _find_false_sibling(trail: Trail) -> Iterator[Wrong]:
@@ -84,17 +84,27 @@ def _find_overwrite(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Wrong
     subject = trail.subject
     for each in filter(trail.is_loss, _list_lasting(trail, lambda record: not trail.has(record))):
         is_overwrite = each.kind == "change" and each.record.versions
-        is_seen = each.kind in ("sighting", "disk write") and (each.record.versions or not trail.has_moved)
-        if not (is_overwrite or is_seen):
+        if not (is_overwrite or _shows_loss(trail, each)):
             continue
         said = f"So it loses {subject.name}."
         if crash := find_crash(faults, each):
-            if may_lose(trail, each, faults):
+            if may_lose(trail, each, crash, faults):
                 continue
             said = f"So it has lost {subject.name}, perhaps in its restart after `{crash.label}`."
         yield Wrong(
             each, said, f"loses {subject.value}" if subject.value is not None else f"takes {subject.old} back"
         )
+
+
+def _shows_loss(trail: Trail, moment: Moment) -> bool:
+    """Whether a record that was found without the write proves that its replica has lost the write."""
+    subject, values = trail.subject, moment.record.values
+    if moment.kind not in ("sighting", "disk write") or moment.node not in trail.lanes.primaries:
+        return False  # other nodes may drop their hints
+    if moment.kind == "disk write" and not trail.lanes.keeps_siblings:
+        # A log may have a late old value that has no effect. It has won only if the witness shows it.
+        return subject.seen is not None and values == list_shown(subject.seen, trail.graph.key)
+    return bool(values) or not trail.has_moved
 
 
 def _find_reused_dot(trail: Trail) -> Iterator[Wrong]:

@@ -25,13 +25,18 @@ def find_crash(faults: Sequence[FaultSpan], moment: Moment) -> FaultSpan | None:
     return next(found, None) if moment.unseen_ns else None
 
 
-def may_lose(trail: Trail, loss: Moment, faults: Sequence[FaultSpan]) -> bool:
-    """Whether a crash before `loss` explains it: the node had only just got the write, or a fault has damaged its files."""
-    crash = find_crash(faults, loss)
-    gain = next(
-        each for each in trail.moments[loss.place :: -1] if each.node == loss.node and trail.is_gain(each)
-    )
-    return bool(crash and (crash.start_ns < gain.at_ns + SYNC_NS or list_damages(faults, loss, gain.at_ns)))
+def may_lose(trail: Trail, loss: Moment, crash: FaultSpan, faults: Sequence[FaultSpan]) -> bool:
+    """Whether a crash explains a loss: the node's copy may not have been durable yet, or a fault has damaged its files."""
+    gain = next(e for e in trail.moments[loss.place :: -1] if e.node == loss.node and trail.is_gain(e))
+    durable_ns = gain.at_ns + SYNC_NS
+    if gain.kind == "disk write":  # only a power loss destroys what a process has written
+        has_cut = any(e.family == "power" and e.start_ns <= loss.at_ns for e in _list_since(faults, gain))
+        durable_ns = saving.follow(trail.lanes, gain).synced_ns if has_cut else 0
+    return crash.start_ns < durable_ns or bool(list_damages(faults, loss, gain.at_ns))
+
+
+def _list_since(faults: Sequence[FaultSpan], moment: Moment) -> Iterator[FaultSpan]:
+    return (e for e in faults if moment.node in e.effects and e.find_last_ns(moment.node) >= moment.at_ns)
 
 
 def explain_restart(

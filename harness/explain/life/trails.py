@@ -35,7 +35,7 @@ def find_trail(case: Case, polls: Sequence[Event], copies: Ledger | None) -> Tra
         key = next((each for each in list_differing_keys(events, end_ns) if each in graphs), None)
     if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
         return None
-    lanes = Lanes(history, key, events, choose_source(case, graphs, key, polls, copies))
+    lanes = Lanes(history, key, case.events, choose_source(case, graphs, key, polls, copies))
     subject = replace(find_subject(graphs[key], anomaly, list_requests(history, proof), end_ns), lag=lag)
     if not (lanes.keeps_siblings or lanes.source.is_change_log) and case.write in graphs[key].puts.values():
         subject = replace(subject, write=case.write)  # any earlier write is rightly missing too

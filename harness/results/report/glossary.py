@@ -13,7 +13,7 @@ TERMS = {
     "capsule": "One file with all that a colleague needs to replay a run.",
     "capture": "The record of all messages and disk writes of a run in simulated time.",
     "control": "A known signal, such as a write, that sunder sends before the load to prove that it can observe the database.",
-    "decisive event": "The message or disk write at which the run first went wrong.",
+    "decisive event": "The step, message or disk write at which the run first went wrong.",
     "dense": "A dense run has short faults that overlap, and bursts of requests around them.",
     "deviation": "sunder had to stop or start a node in another way than you described. What follows cannot count as a bug.",
     "entry": "One item in a campaign's list of failures. It groups the runs that seem to show the same failure.",

@@ -1,4 +1,4 @@
-"""Finds what the replicas of a store with siblings have held of a key, in the writes to their disks.
+"""Finds what the replicas of a store have held of a key, in the writes to their disks.
 
 The format of the files is unknown. A *record* is a key with the bytes up to the next key. Its numbers may be values,
 counters or times. So sunder first learns from the records of all keys which bytes precede a value: those after which
@@ -22,11 +22,16 @@ from sunder.history.grouping import group_by
 LEARNED_WRITES_MAX, LEARNED_BYTES_MAX = 2_000, 16_384
 """sunder learns the format from so many writes, of at most this size."""
 
-PREFIX_BYTES, VERSION_BYTES = (2, 3, 5, 8), 12
+PREFIX_BYTES, VERSION_BYTES = (1, 2, 3, 5, 8), 12
 """How many bytes before a number may say that it is a value, and how many tell two versions of one value apart."""
 
 VALUES_MIN, STRANGERS_SHARE_MAX = 5, 0.02
 """A prefix must precede so many different values, and may precede this share of other numbers."""
+
+FIRST_SHARE_MIN = 0.95
+"""A database logs a put before it replicates it, if the client's node has written this share of the values first."""
+
+_DIGITS = re.compile(rb"\d+")
 
 
 class _Number(NamedTuple):
@@ -34,7 +39,9 @@ class _Number(NamedTuple):
     version: bytes
 
     def list_prefixes(self) -> list[bytes]:
-        return [self.version[-size:] for size in PREFIX_BYTES]
+        """A prefix may contain the counter of a dot. So each also counts with zeros in place of its numbers."""
+        forms = {self.version, _DIGITS.sub(b"0", self.version)}
+        return [each[-size:] for each in forms for size in PREFIX_BYTES]
 
 
 class _Record(NamedTuple):
@@ -64,13 +71,23 @@ class Disks:
         records = [record for each in writes for record in self._split(each)]
         self._prefixes = _learn_prefixes(records)
         counted = [(len(self._select_values(each)), each) for each in records]
-        self.has_whole_records = any(count > 1 for count, _ in counted)
+        self.has_siblings = any(count > 1 for count, _ in counted)
         """Whether a record has all siblings. Otherwise, one that lacks a value proves nothing."""
         self._shows_deletes = not any(count == 0 and not each.may_be_deleted for count, each in counted)
         """False if keys also appear without their values, as in an index."""
         by_key = group_by(records, lambda each: each.graph.key).values()
         self.usual_copies = median_high([len({each.node for each in own}) for own in by_key] or [0])
         """How many nodes write a typical key."""
+        writers = group_by(
+            ((each, number.number) for each in records for number in self._select_values(each)),
+            lambda pair: (pair[0].graph.key, pair[1]),
+        ).values()
+        firsts = [
+            own[0][0].node == client_node
+            for own in writers
+            if (client_node := own[0][0].graph.puts[own[0][1]].node) in {each.node for each, _ in own}
+        ]
+        self.logs_first = sum(firsts) >= FIRST_SHARE_MIN * max(1, len(firsts))
 
     def list_writes(self, graph: Graph) -> list[Moment]:
         """Returns the writes of one key, in order. Returns none if sunder cannot tell the values in the files.

@@ -55,10 +55,11 @@ def explain(operations, shown, writes=(), encode=as_json, nodes=NODES, reads=())
     history = History(
         header, [msgspec.structs.replace(op, time=at * SECOND) for op, at in zip(ops, times, strict=True)]
     )
-    records = [(50, node, encode(*each)) for each in others for node in NODES]
+    records = [(50 - at / 10, node, encode(*each)) for each in others for at, node in enumerate(NODES)]
     records += [(at, node, encode("k1", versions)) for at, node, versions in writes]
     events = [
-        Event(at * SECOND, "write", node, "log", each, size=len(each)) for at, node, each in sorted(records)
+        Event(int(at * SECOND), "write", node, "log", each, size=len(each))
+        for at, node, each in sorted(records)
     ]
     [anomaly, *_] = (
         a
@@ -105,13 +106,48 @@ def test_no_node_is_named_if_the_new_value_may_never_have_covered_the_old_one():
     writes = [(60, "n2", [OLD]), (61, "n1", [NEW]), (LATE, "n2", [OLD, NEW]), (110, "n1", [OLD, NEW])]
     found = explain(put(1) + put(2, 1), [1, 2], writes)
     assert (found.node, decisive(found), found.period_ns) == ("", [], (61 * SECOND, LATE * SECOND))
-    assert "n2 or n1 went wrong" in found.clues[0]
+    assert "one of n1 and n2 went wrong" in found.clues[0]
 
 
 def test_a_node_that_drops_an_arriving_value_is_to_blame_and_not_the_one_that_takes_its_clock():
     merged = [(9, 3)]
     writes = [(60, "n1", [OLD]), (61, "n3", [OTHER]), (LATE, "n3", merged), (110, "n1", merged)]
     assert decisive(explain(put(1) + put(3), [3], writes)) == [("n3", LATE, "changes only its clock")]
+
+
+def test_a_coordinator_that_sends_a_put_before_it_writes_it_is_a_suspect():
+    writes = [(16.5, "n1", [OLD]), (16.6, "n2", [OLD]), (18.1, "n2", [OTHER]), (18.2, "n1", [OTHER])]
+    found = explain(put(1) + put(3), [3], writes)
+    assert found.node == "" and "n1 may have coordinated put 3" in found.clues[1]
+
+
+def test_a_node_that_had_both_values_may_have_sent_only_one():
+    writes = [(60, "n1", [OLD]), (61, "n2", [OLD]), (62, "n1", [OLD, OTHER]), (LATE, "n2", [OTHER])]
+    found = explain(put(1) + put(3), [3], writes)
+    assert found.node == "" and "n1 had both" in found.clues[1]
+
+
+def test_a_kill_does_not_excuse_the_loss_of_a_record_that_was_just_written():
+    kill = "".join(
+        f'nemesis {kind} {f} {{"nodes":["n2"]}}\n' for f in ("kill", "restart") for kind in ("invoke", "ok")
+    )
+    writes = [
+        (19, "n1", [OLD, OTHER]),
+        (19.9, "n2", [OLD, OTHER]),
+        (LATE, "n2", [OTHER]),
+        (110, "n1", [OTHER]),
+    ]
+    found = explain(put(1) + put(3) + kill, [3], writes)
+    assert found.node == "n2" and "perhaps in its restart after `kill n2`" in found.clues[0]
+
+
+def test_a_value_is_found_behind_the_counter_of_any_dot():
+    def encode(key, versions):
+        dots = {f"n1:{counter}": value for counter, value in versions}
+        return json.dumps({"key": key, "clock": {"a": 77}, "values": dots}).encode()
+
+    writes = [(60, "n1", [(7, 1)]), (LATE, "n1", [(9, 3)])]
+    assert decisive(explain(put(1) + put(3), [3], writes, encode)) == [("n1", LATE, "loses 1")]
 
 
 def watch(**changes):
@@ -134,7 +170,7 @@ def test_replicas_that_go_wrong_between_the_same_two_reads_are_only_suspects():
 
 def test_a_replica_that_was_never_seen_with_the_value_may_have_dropped_it_between_two_reads():
     found = explain(put(1) + put(3), [3], reads=watch(n1=LATE + 1, n2=LATE, n3=0))
-    assert found.node == "" and "n2 or n3 went wrong" in found.clues[0]
+    assert found.node == "" and "n3 was never seen with put 1" in found.clues[1]
 
 
 def test_a_node_that_renews_a_deleted_value_is_to_blame_and_not_the_one_that_copies_it():
@@ -169,7 +205,7 @@ def test_a_compaction_that_copies_old_records_changes_nothing():
             {"writes": DROPPED, "encode": lambda *record: as_json(*record).hex().encode()},
             "compresses or encrypts",
         ),
-        ({"writes": DROPPED, "nodes": (*NODES, "n4")}, "the method `replicas`"),
+        ({"writes": DROPPED, "nodes": (*NODES, "n4")}, "both `replicas` and `read_replica`"),
     ],
     ids=["no capture", "illegible files", "hints"],
 )
