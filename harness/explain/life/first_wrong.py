@@ -110,10 +110,10 @@ def _blame_origin(trail: Trail, wrong: Moment) -> Mistake | None:
         return Mistake(
             [f"{describe_moment(trail, maker)}. {why}"], maker, f"renews {subject.old}", {wrong: ""}
         )
-    maker = next((each for each in writes if each.stored == wrong.stored), None)
-    if maker and trail.is_loss(wrong) and maker in list_silent_changes(trail, wrong):
-        why = f"Its values stay the same, but its bytes change. {wrong.node} later takes these bytes over, and so loses {subject.name}."
-        return Mistake(
-            [f"{describe_moment(trail, maker)}. {why}"], maker, "changes only its clock", {wrong: ""}
-        )
+    taken = next((each for each in writes if each.stored == wrong.stored), wrong)
+    silent = [e for e in list_silent_changes(trail, wrong) if e.node == taken.node and e.place <= taken.place]
+    if silent and trail.is_loss(wrong):
+        why = f"{wrong.node} later takes a record of {taken.node} over, and so loses {subject.name}."
+        said = f"{describe_moment(trail, silent[-1])}. Its values stay the same, but its bytes change. {why}"
+        return Mistake([said], silent[-1], "changes only its clock", {taken: "", wrong: ""})
     return None

@@ -134,6 +134,13 @@ class Rows:
         wrong_ns = marked[-1].at_ns if marked else subject.end_ns
         # A fault, and no step, may have destroyed these copies.
         losses = [e for e in places if isinstance(e, Moment) and e.kind != "change" and trail.is_loss(e)]
+        node = subject.lacking or (marked[-1].node if marked else "")
+        # What a node has recovered may do harm long after its restart.
+        crashes = [
+            e
+            for e in self._faults
+            if e.family in ("kill", "power") and node in e.effects and e.start_ns <= wrong_ns
+        ]
         periods_ns = [
             *((op.invoke.time, op.end_ns) for op in filter(None, [subject.write])),
             self._mistake.period_ns or (wrong_ns, wrong_ns),
@@ -145,7 +152,7 @@ class Rows:
         nodes = {*trail.lanes.primaries, *(name for row in rows for name in (row.node, row.sender))}
         during = (e for e in self._faults if e.start_ns <= end_ns and e.find_last_ns() >= begin_ns)
         own = [each for each in during if nodes & {*each.effects}]
-        node = subject.lacking or (marked[-1].node if marked else "")
+        own += (each for each in crashes[-1:] if each not in own)
         return rank_faults(own, periods_ns, node)[:FAULTS_MAX]
 
     def _word_faults(self, faults: Sequence[FaultSpan], last_ns: int) -> Iterator[Row]:

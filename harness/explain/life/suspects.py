@@ -42,11 +42,11 @@ def list_suspects(trail: Trail, wrong: Sequence[Moment], faults: Sequence[FaultS
 def list_silent_changes(trail: Trail, loss: Moment) -> Iterator[Moment]:
     """Yields the disk writes in which another replica may have learned of the write, without keeping its value."""
     previous: dict[str, bytes] = {}
-    for each in (each for each in trail.moments[: loss.place] if each.stored and each.node != loss.node):
-        is_silent = each.record.values == each.was.record.values and each.stored != previous.get(
-            each.node, each.stored
-        )
-        is_behind = trail.list_copies(each.before) and not trail.has(each.record)
+    own = [each for each in trail.moments[: loss.place] if each.stored and each.node != loss.node]
+    had = {each.node: each.place for each in own if trail.has(each.record)}
+    for each in own:
+        is_silent = each.record.values == each.was.record.values and each.stored != previous.get(each.node)
+        is_behind = trail.list_copies(each.before) and each.place > had.get(each.node, -1)
         if is_silent and is_behind and each.node in trail.lanes.primaries:
             yield each
         previous[each.node] = each.stored

@@ -50,14 +50,15 @@ def find_trail(case: Case, polls: Sequence[Event], copies: Ledger | None) -> Tra
 
 
 def _find_lacked_write(lanes: Lanes, subject: Subject, before_ns: int) -> Subject:
-    """Returns the subject for a write that ended by `before_ns`, and that one replica has but another lacks."""
+    """Returns the subject for the oldest write that ended by `before_ns`, and that one replica has but another lacks."""
     own, state = subject.graph, lanes.find_state(subject.end_ns)
     writes = [
         op
         for op in (*own.puts.values(), *own.deletes)
         if op.possible and op.end_ns <= min(before_ns, subject.end_ns)
     ]
-    for write in sorted(writes, key=lambda op: (op.type != "ok", -op.index))[:WRITES_MAX]:
+    latest = sorted(writes, key=lambda op: (op.type != "ok", -op.index))[:WRITES_MAX]
+    for write in sorted(latest, key=lambda op: (op.type != "ok", op.index)):
         replaced = own.closure(own.covers(write))
         for node in [subject.lacking] if subject.lacking else lanes.primaries:
             if node not in state:

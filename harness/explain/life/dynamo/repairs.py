@@ -10,7 +10,7 @@ from itertools import islice, pairwise
 from sunder.harness.common.wording import clock, duration
 from sunder.harness.explain.life.dynamo.change_log import count_token_ranges, encode_key
 from sunder.harness.explain.life.dynamo.messages import Sent, carries, list_messages, list_records
-from sunder.harness.explain.life.lanes import Trail
+from sunder.harness.explain.life.lanes import Held, Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.waits import find_begin
 from sunder.history.capture import Event
@@ -52,8 +52,8 @@ def list_attempts(trail: Trail, lacking: str, healed_ns: int) -> list[Mistake]:
 
 
 def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: int) -> Iterator[Mistake]:
-    """Finds a message that delivered the write to the lacking replica, which did not store it."""
-    for place, event, message in sent[::-1]:
+    """Finds the first message that delivered the write to the lacking replica, which did not store it."""
+    for place, event, message in sent:
         arrived_ns = event.done_ns
         if event.target != lacking or arrived_ns is None or getattr(message, "hint_for", ""):
             continue
@@ -69,8 +69,18 @@ def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: i
             rows: dict[Place, str] = {place: f"sends {kind} with it to {lacking}"}
             if answer is not None:
                 rows[answer.place] = f"answers {event.node} with {type(answer.message).__name__}"
-            yield Mistake([said], answer and answer.place, "has not stored it", rows)
+            yield Mistake(
+                [said],
+                answer.place if answer else _look_at(trail, lacking, arrived_ns),
+                "has not stored it",
+                rows,
+            )
             return
+
+
+def _look_at(trail: Trail, node: str, at_ns: int) -> Moment:
+    state = trail.lanes.find_state(at_ns)
+    return Moment(at_ns, node, "sighting", state.get(node, Held()).record, before=state, after=state)
 
 
 def _find_waiting_hint(trail: Trail, lacking: str, sent: Sequence[Sent]) -> Iterator[Mistake]:

@@ -96,6 +96,7 @@ class Disks:
         records and hints in any order.
         """
         key, found, known = plain(graph.key).encode(errors="replace"), list[Moment](), set[object]()
+        holders = set[str]()
         for at, event in enumerate(self._events if self._prefixes else ()):
             if event.kind != "write" or key not in event.content or event.size > len(event.content):
                 continue
@@ -103,12 +104,14 @@ class Disks:
             own = [(each, self._select_values(each)) for each in records if each.graph is graph]
             states = [(event.node, *numbers) for _, numbers in own if numbers]
             for record, numbers in own if len(own) == len(records) or known.isdisjoint(states) else ():
-                if numbers or self._shows_deletes:
+                # A key without values may be an entry of an index. That cannot mislead on a node that has no value yet.
+                if numbers or self._shows_deletes or event.node not in holders:
                     held = Record(tuple(Version(each.number, content=each.version) for each in numbers))
                     found.append(
                         Moment(event.at_ns, event.node, "disk write", held, at, stored=record.content)
                     )
             known.update(states)
+            holders.update(node for node, *_ in states)
         return found
 
     def _select_values(self, record: _Record) -> list[_Number]:

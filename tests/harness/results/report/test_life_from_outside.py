@@ -81,6 +81,10 @@ def decisive(found):
 OLD, NEW, OTHER = (1, 1), (2, 2), (3, 3)
 """Each is a counter and a value. Such small values look like counters."""
 
+KILL = "".join(
+    f'nemesis {kind} {f} {{"nodes":["n2"]}}\n' for f in ("kill", "restart") for kind in ("invoke", "ok")
+)
+
 DROPPED = [
     (60, "n1", [OLD]),
     (61, "n2", [OLD]),
@@ -115,6 +119,16 @@ def test_a_node_that_drops_an_arriving_value_is_to_blame_and_not_the_one_that_ta
     assert decisive(explain(put(1) + put(3), [3], writes)) == [("n3", LATE, "changes only its clock")]
 
 
+def test_a_node_that_first_stores_only_a_clock_is_to_blame_for_the_record_that_it_spreads_later():
+    writes = [(60, "n1", [OLD]), (LATE, "n3", []), (105, "n3", [OTHER]), (110, "n1", [OTHER])]
+    assert decisive(explain(put(1) + put(3), [3], writes)) == [("n3", LATE, "changes only its clock")]
+
+
+def test_the_last_crash_of_the_wrong_replica_is_shown_although_it_came_before_the_write():
+    found = explain(KILL + put(1) + put(3), [3], DROPPED)
+    assert found.life.rows[0].text == "fault: kill n2"
+
+
 def test_a_coordinator_that_sends_a_put_before_it_writes_it_is_a_suspect():
     writes = [(16.5, "n1", [OLD]), (16.6, "n2", [OLD]), (18.1, "n2", [OTHER]), (18.2, "n1", [OTHER])]
     found = explain(put(1) + put(3), [3], writes)
@@ -128,16 +142,13 @@ def test_a_node_that_had_both_values_may_have_sent_only_one():
 
 
 def test_a_kill_does_not_excuse_the_loss_of_a_record_that_was_just_written():
-    kill = "".join(
-        f'nemesis {kind} {f} {{"nodes":["n2"]}}\n' for f in ("kill", "restart") for kind in ("invoke", "ok")
-    )
     writes = [
         (19, "n1", [OLD, OTHER]),
         (19.9, "n2", [OLD, OTHER]),
         (LATE, "n2", [OTHER]),
         (110, "n1", [OTHER]),
     ]
-    found = explain(put(1) + put(3) + kill, [3], writes)
+    found = explain(put(1) + put(3) + KILL, [3], writes)
     assert found.node == "n2" and "perhaps in its restart after `kill n2`" in found.clues[0]
 
 

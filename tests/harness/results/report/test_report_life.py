@@ -191,6 +191,17 @@ def test_a_repair_that_overwrites_a_value_is_decisive_and_not_the_next_put(has_b
     assert found.moment.event == 3 and "by read repair. So it loses put 1" in found.clues[0]
 
 
+def test_a_replica_that_ignores_a_write_is_blamed_when_the_first_message_arrives() -> None:
+    encoded = versions.encode(record(7, 1))
+    own = steps.Changed(b"b/x", encoded, "write"), steps.Counted(b"b/x", encoded, 1, [], 0, HEADER.nodes)
+    write = messages.encode(messages.Write(5, b"b/x", encoded, "", 0))
+    events = [Event(-1, "step", node, "", steps.encode(steps.Started({}, [], 8))) for node in HEADER.nodes]
+    events += [Event(MS, "step", "n1", "", steps.encode(each)) for each in own]
+    events += [Event(at * MS, "tcp", "n1", "n2", write, (at + 1) * MS) for at in (10, 20)]
+    found = explain(put(1) + "2 invoke get key=y\n2 ok get [] key=y\n" * 80 + get(), Evidence(events))
+    assert (found.node, found.at_ns) == ("n2", 11 * MS) and "did not store it" in found.clues[0]
+
+
 def test_a_history_alone_shows_the_fault_during_the_write_although_many_came_later() -> None:
     def fault(name: str, node: str) -> str:
         return "".join(f'nemesis {kind} {name} {{"nodes":["{node}"]}}\n' for kind in ("invoke", "ok"))
