@@ -8,8 +8,13 @@ from sunder.store.runtime import Runtime
 from sunder.store.versions import Record, Version
 
 
-def fire_once(runtime: Runtime, node: str, key: bytes, version: Version, skip: int = 0) -> bool:
-    """Returns True once in each process of `node`, after `skip` other occasions. Ignores the keys of sunder's controls."""
+def fire_once(
+    runtime: Runtime, node: str, key: bytes, version: Version, skip: int = 0, ahead_ns: int = 0
+) -> bool:
+    """Returns True once in each process of `node`, after `skip` other occasions. Ignores the keys of sunder's controls.
+
+    `ahead_ns` is how far a fault has set the node's clock ahead. The log line needs the true time.
+    """
     name = key.decode().partition("/")[2]
     if runtime.node != node or version.deleted or not re.fullmatch(r"k\d+", name):
         return False
@@ -18,9 +23,8 @@ def fire_once(runtime: Runtime, node: str, key: bytes, version: Version, skip: i
     if state["occasions"] != skip + 1:
         return False
     value = json.loads(version.body)  # the built-in client wraps its numbers
-    runtime.log(
-        f"GUILTY {runtime.clock.wall_ns()} {name} {value['id'] if isinstance(value, dict) else value}"
-    )
+    wall_ns = runtime.clock.wall_ns() - ahead_ns
+    runtime.log(f"GUILTY {wall_ns} {name} {value['id'] if isinstance(value, dict) else value}")
     return True
 
 
