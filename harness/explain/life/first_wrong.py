@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from sunder.harness.common.wording import join_with_and
+from sunder.harness.common.wording import clock, join_with_and, plain
 from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.records import Wrong, list_wrong_records
@@ -15,6 +15,7 @@ from sunder.harness.explain.life.words import (
     describe_writes,
 )
 from sunder.harness.explain.run.fault_spans import FaultSpan
+from sunder.harness.explain.values import Pattern
 
 NO_CLOCKS = "sunder sees no clocks here. So either that node's own step was wrong, or the message that it was handling."
 
@@ -34,7 +35,7 @@ def find_first_wrong(trail: Trail, faults: Sequence[FaultSpan]) -> Mistake | Non
     first, *later = [each for each in wrong if each not in copies] or wrong
     if first.moment.node not in rivals:  # each rival has got a message from another one
         first, *later = wrong
-    if origin := _blame_origin(trail, first.moment):
+    if origin := _blame_forwarder(trail, first) or _blame_origin(trail, first.moment):
         return origin
     suspects = [*list_suspects(trail, [each.moment for each in (first, *later)], faults)]
     return _name_suspects(trail, first, suspects) if suspects else _blame(trail, first, faults)
@@ -91,6 +92,43 @@ def _name_suspects(trail: Trail, first: Wrong, suspects: Sequence[Suspect]) -> M
     ]
     others: dict[Place, str] = {each.moment: "" for each in firsts.values() if each.moment}
     return Mistake(clues, mark=first.mark, others=others, suspects=[moment], period_ns=period_ns)
+
+
+def _blame_forwarder(trail: Trail, wrong: Wrong) -> Mistake | None:
+    """If two nodes have carried out one put, neither could know of the other. The client's node has given it to both."""
+    if (put := wrong.repeated) is None or wrong.others[0].node == wrong.moment.node:
+        return None
+    both, events, name = (
+        (wrong.others[0], wrong.moment),
+        trail.lanes.events,
+        f"put {plain(put.invoke.value, 20)}",
+    )
+    twice = f"{describe_moment(trail, wrong.moment)}. {wrong.reason}"
+    others: dict[Place, str] = dict.fromkeys(both, "")
+    pattern, value = Pattern(put.key), plain(put.invoke.value).encode(errors="replace")
+
+    def find_request(made: Moment) -> int | None:
+        own = (
+            at
+            for at in range(made.event or 0)
+            if (events[at].node, events[at].target) == (put.node, made.node)
+        )
+        during = (at for at in own if events[at].at_ns >= put.invoke.time and value in events[at].content)
+        return (
+            made.event
+            if made.node == put.node
+            else next((at for at in during if pattern.has_key(events[at].content)), None)
+        )
+
+    requests = [at for at in map(find_request, both) if at is not None]
+    if len(requests) < len(both):
+        said = f"{twice} The client had sent it to {put.node}, which may have passed it on twice."
+        return Mistake(
+            [said], None, wrong.mark, others, [wrong.moment], (put.invoke.time, wrong.moment.latest_ns)
+        )
+    others |= {at: f"passes {name} on to {events[at].target}" for at in requests if events[at].is_message}
+    said = f"At {clock(events[max(requests)].at_ns)}, {put.node} gives {name} to a second coordinator."
+    return Mistake([said, twice], max(requests), "a second time", others)
 
 
 def _blame_origin(trail: Trail, wrong: Moment) -> Mistake | None:

@@ -31,6 +31,8 @@ class Wrong(NamedTuple):
     others: Sequence[Moment] = ()
     is_merged: bool = True
     """Whether the record comes from the node's earlier record and a message, so that these may explain it."""
+    repeated: Operation | None = None
+    """The put that this record has a second time, with a new dot. The first time is in `others`."""
 
 
 def list_wrong_records(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Wrong]:
@@ -124,7 +126,8 @@ def _find_reused_dot(trail: Trail) -> Iterator[Wrong]:
             if name in followed and dots.setdefault(name, dot) != dot:
                 first = trail.lanes.first_records[name][0]
                 said = f"So one request was carried out twice: {first.node} had written {name} at {clock(first.at_ns)}."
-                yield Wrong(moment, said, f"writes {name} again", is_merged=False)
+                put = trail.graph.puts.get(name)
+                yield Wrong(moment, said, f"writes {name} again", [first], is_merged=False, repeated=put)
 
 
 def _find_short_clock(trail: Trail) -> Iterator[Wrong]:

@@ -202,6 +202,21 @@ def test_a_replica_that_ignores_a_write_is_blamed_when_the_first_message_arrives
     assert (found.node, found.at_ns) == ("n2", 11 * MS) and "did not store it" in found.clues[0]
 
 
+def test_a_node_that_passes_a_put_on_and_also_carries_it_out_is_blamed_and_not_the_late_coordinator() -> None:
+    def write(at_ms: int, node: str, actor: int) -> Event:
+        step = steps.Changed(b"b/x", versions.encode(record(actor, 1)), "write")
+        return Event(at_ms * MS, "step", node, "", steps.encode(step))
+
+    events = [Event(-1, "step", node, "", steps.encode(steps.Started({}, [], 8))) for node in HEADER.nodes]
+    events += [
+        Event(MS, "tcp", "n1", "n2", b'/kv/b/x {"id":1}', 3 * MS),
+        write(2, "n1", 7),
+        write(3, "n2", 8),
+    ]
+    found = explain(put(1).replace("key=x", "key=x node=n1") + get(1, 1), Evidence(events), "siblings")
+    assert (found.node, found.at_ns) == ("n1", 2 * MS) and "to a second coordinator" in found.clues[0]
+
+
 def test_a_history_alone_shows_the_fault_during_the_write_although_many_came_later() -> None:
     def fault(name: str, node: str) -> str:
         return "".join(f'nemesis {kind} {name} {{"nodes":["{node}"]}}\n' for kind in ("invoke", "ok"))
