@@ -77,11 +77,6 @@ def make_command(name: str, *words: str) -> list[str]:
     return [str(find_program()), *usual, "--project-name", name, *words]
 
 
-def make_environment() -> dict[str, str]:
-    """Returns the environment in which Compose uses the same engine as sunder, whatever the user's context is."""
-    return {"DOCKER_HOST": "unix:///var/run/docker.sock", **os.environ}
-
-
 def explain_failure(printed: str) -> str:
     """Returns the last line that Compose has printed, without the name of its level."""
     lines = [line.strip() for line in printed.splitlines() if line.strip() and "level=warning" not in line]
@@ -183,7 +178,7 @@ def build_images(project: Project) -> Project:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             # An attestation has the time of the build. So each job would replace the image that another one is starting.
-            env={"BUILDX_NO_DEFAULT_ATTESTATIONS": "1", **make_environment()},
+            env={"BUILDX_NO_DEFAULT_ATTESTATIONS": "1", **os.environ},
             text=True,
             errors="replace",
             check=False,

@@ -129,7 +129,6 @@ class ComposeContainers(ForeignContainers):
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.STDOUT,
-            env=compose.make_environment(),
         )
         try:
             printed, _ = await process.communicate(content)

@@ -113,12 +113,28 @@ async def call_async(limit_s: float, function: Callable[..., T], *arguments: Any
         return await limits.in_thread(limit_s, function, *arguments)
 
 
+def find_host() -> str:
+    """Returns the address of the engine that `docker` uses: DOCKER_HOST, or else that of the current context.
+
+    Raises NoEngine if that context cannot be read.
+    """
+    if host := os.environ.get("DOCKER_HOST"):
+        return host
+    try:
+        context = cast("Any", docker).ContextAPI.kwargs_from_context()
+    except Exception as trouble:  # the SDK raises this class itself for a damaged file
+        raise NoEngine(f"The Docker context cannot be read ({trouble}): check `docker context ls`.") from None
+    if not context:
+        raise NoEngine("The current Docker context does not exist: choose one with `docker context use`.")
+    return context["base_url"].removeprefix("http+")
+
+
 def engine(answer_s: float = ANSWER_S) -> Engine:
-    """Connects to the engine at DOCKER_HOST, or at the local socket. Raises NoEngine if no engine answers.
+    """Connects to the engine that `docker` uses. Raises NoEngine if no engine answers.
 
     `answer_s` is the maximum time for each part of an answer.
     """
-    host = os.environ.get("DOCKER_HOST") or LOCAL
+    host = find_host()
     try:
         if host.startswith("unix://"):
             # Try to connect first, because the SDK leaves its socket open if it cannot connect.
@@ -133,7 +149,7 @@ def engine(answer_s: float = ANSWER_S) -> Engine:
 def _advise(trouble: Exception) -> str:
     """Says how to get an engine that answers."""
     if sys.platform != "linux":
-        return "start one, and name its socket in DOCKER_HOST (see `sunder docs macos`)"
+        return "start one, and choose it with `docker context use` (see `sunder docs macos`)"
     if isinstance(trouble, PermissionError):
         return "this user may not use it. Run `sudo usermod -aG docker $USER`, and log in again"
     if is_in_container():

@@ -32,6 +32,7 @@ from sunder.harness.worlds.containers.engine import (
     STANDARD_OUTPUT,
     DockerProblem,
     Engine,
+    find_host,
     labels,
     new_run,
     open_engine,
@@ -198,7 +199,7 @@ def _start_container(
 ) -> tuple[Any, socket.socket]:
     """Returns the running container, and a socket for its input and output."""
     # Docker Desktop and its relatives have the socket at the usual path in their virtual machine.
-    host = os.environ.get("DOCKER_HOST", "")
+    host = find_host()
     is_own = sys.platform == "linux" and host.startswith("unix://") and ".docker" not in host
     own = {
         "PYTHONPATH": f"{exchange}:{image.DRIVERS}:{SITE}",
