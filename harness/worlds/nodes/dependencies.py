@@ -22,6 +22,8 @@ RECORDING = (
     "httptools",
     "msgspec",
     "paramiko",
+    "prometheus-client",
+    "pycxxfilt",
     "pyyaml",
     "uvloop",
     "xxhash",
