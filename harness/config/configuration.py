@@ -208,7 +208,7 @@ def merge_settings(below: Mapping[str, Any], above: Mapping[str, Any]) -> dict[s
 
     The options of the system are merged one by one.
     """
-    own = {**dict(below.get("options", ())), **dict(above.get("options", ()))}
+    own = {**dict[str, Any](below.get("options", ())), **dict[str, Any](above.get("options", ()))}
     return {**below, **above, "options": tuple(own.items())}
 
 
@@ -263,7 +263,9 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
     if chosen.get("vary") == (ALL,):  # what the user has chosen stays
         names = list_variables(chosen.get("system") or usual.get("system", BUILT_IN))
         free = tuple(
-            name for name in names if name not in chosen and name not in dict(chosen.get("options", ()))
+            name
+            for name in names
+            if name not in chosen and name not in dict[str, Any](chosen.get("options", ()))
         )
         chosen["vary"] = (ALL,) if len(free) == len(names) else free or None
     return merge_settings(usual, chosen)
@@ -340,7 +342,7 @@ def only_by_user(s: Settings, overrides: Mapping[str, Any] = MappingProxyType({}
     Leaves out settings with default values, and those in `overrides`, which the user has chosen.
     """
     found = {o.key: v for o in list_options().values() if not o.by_file and (v := s.get(o)) != o.default}
-    known, chosen = options_of_system(s.system), dict(overrides.get("options", ()))
+    known, chosen = options_of_system(s.system), dict[str, Any](overrides.get("options", ()))
     found["options"] = {
         name: v for name, v in s.options if name not in chosen and (known is None or not known[name].by_file)
     }
@@ -510,7 +512,7 @@ def written_options(s: Settings, also: Iterable[str] = ()) -> dict[str, Any]:
     """
     known = options_of_system(s.system) or {}
     combined = PRESETS[s.preset].settings.get("options", {}) if s.preset in PRESETS else ()
-    combined = (*combined, *dict(DEFAULTS.get(s.system, {}).get("options", ())))
+    combined = (*combined, *dict[str, Any](DEFAULTS.get(s.system, {}).get("options", ())))
     values = {name: known[name].default for name in (*combined, *also) if name in known} | dict(s.options)
     return {name: known[name].form.write(v) if name in known else v for name, v in sorted(values.items())}
 

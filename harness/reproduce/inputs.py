@@ -278,7 +278,7 @@ def override_tuning(source: Input, own: Mapping[str, Any]) -> Input:
     """Writes the user's tuning options into the schedule. Otherwise, its recorded options would win."""
     overrides = {"options": configuration.read(own).get("options", ())}
     settings = configuration.override(source.settings, overrides)
-    known, names = options_of_system(settings.system) or {}, dict(overrides["options"])
+    known, names = options_of_system(settings.system) or {}, dict[str, Any](overrides["options"])
     written = configuration.written_options(settings, names)
     if not (tuning := {name: written[name] for name in names if name in known and known[name].is_tuning}):
         return source
@@ -300,7 +300,7 @@ def _choose_settings(source: Input, world: str, own: Mapping[str, Any]) -> Setti
     if missing := {key: text for key, text in held.items() if key not in {*overrides, *unused}}:
         raise configuration.must_repeat(source.name, missing)
     for name, _ in options:
-        if name in known and name not in dict(overrides["options"]):
+        if name in known and name not in dict[str, Any](overrides["options"]):
             raise UsageError(
                 f"{source.name} ran with the option {name}, so another database would be tested without it: "
                 f"add --option {name}=VALUE"

@@ -103,7 +103,7 @@ def _give_secrets(written: object) -> dict[str, Any]:
     """Replaces the masked options. Raises UsageError if the environment lacks one."""
     variable = configuration.GENERAL["options"].variable
     options, given = (
-        dict(configuration.read({"options": each}).get("options", ()))
+        dict[str, Any](configuration.read({"options": each}).get("options", ()))
         for each in (written, os.environ.get(variable) or None)
     )
     for name in (name for name, value in options.items() if MASK in str(value)):

@@ -291,7 +291,7 @@ def command_of(
         faults = join_lines(settings.faults) if folder is None else shorten_path(folder / run_files.FAULTS)
         settings = msgspec.structs.replace(settings, faults=faults)
     chosen = configuration.read(configuration.variables(environment or {}), configuration.ENVIRONMENT)
-    also = {*chosen, *dict(chosen.get("options", ()))}
+    also = {*chosen, *dict[str, Any](chosen.get("options", ()))}
     if find_file() and not (settings.preset or settings.planted_bug):  # the project would be the default
         also.add("system")
     own, flags = plugins.words(settings.system), configuration.flags(settings, also=also)
