@@ -5,31 +5,36 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+import shlex
+import signal
 import socket
+import subprocess
 import sys
+import tempfile
 import threading
-import warnings
 from typing import Any, cast
 
-from sunder.harness.common.errors import NodeProblem
-from sunder.harness.worlds.hosts.inventory import Host
+import paramiko
 
-with warnings.catch_warnings():
-    warnings.simplefilter("ignore")  # ignore warnings that paramiko imports deprecated ciphers
-    import paramiko
+from sunder.harness.common import processes
+from sunder.harness.common.errors import NodeProblem
+from sunder.harness.worlds.hosts.authentication import Rejected, log_in
+from sunder.harness.worlds.hosts.host_keys import HostKeys, UntrustedKey
+from sunder.harness.worlds.hosts.inventory import Host
 
 CONNECT_S = 10.0
 ALIVE_S = 3
 """Seconds between messages that keep the connection open."""
 UNANSWERED_S = 20
 """The maximum time in seconds until a host acknowledges data. After this time, the connection is closed."""
+PROXY_EXIT_S = 1.0
+"""The maximum time to wait for the exit of a proxy command."""
 CHUNK_BYTES = 65_536
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """The PATH for commands on hosts. Without it, non-login shells may not find iptables."""
 
 _ssh = cast("Any", paramiko)
-_KNOWN_HOSTS_LOCK = threading.Lock()
 
 
 class Unreachable(NodeProblem):
@@ -44,38 +49,32 @@ class Connection:
         # Hide the log messages, because they only repeat exceptions.
         logging.getLogger("paramiko").setLevel(logging.CRITICAL)
         self._host = host
-        self._client = _ssh.SSHClient()
-        self._socket = _reach(host)
+        self._proxy: _Proxy | None = None
+        self._transport: Any = None
         try:
-            if host.known_hosts_file.exists():
-                self._client.load_host_keys(str(host.known_hosts_file))
-            self._client.set_missing_host_key_policy(_UnknownKeys(host))
-            own = host.key is None and host.password_variable is None
-            self._client.connect(
-                host.address,
-                host.port,
-                host.user,
-                password=host.password(os.environ),
-                key_filename=os.path.expanduser(host.key) if host.key else None,
-                allow_agent=own,
-                look_for_keys=own,
-                sock=self._socket,
-                timeout=CONNECT_S,
-                banner_timeout=CONNECT_S,
-                auth_timeout=CONNECT_S,
-                channel_timeout=CONNECT_S,
-            )
+            self._proxy = _Proxy(host.proxy) if host.proxy else None
+            self._socket = self._proxy.socket if self._proxy else _reach(host)
+        except OSError as trouble:
+            raise Unreachable(_explain(host, trouble)) from None
+        try:
+            keys = HostKeys.read(host)
+            self._transport = _Transport(self._socket, keys)
+            self._transport.start_client(timeout=CONNECT_S)
+            if not self._transport.initial_kex_done:
+                raise TimeoutError(f"no SSH server has answered within {CONNECT_S:g} s")
+            keys.check(self._transport.get_remote_server_key())
+            log_in(self._transport, host)
         except Exception as trouble:
-            said = self._socket.complaint() if isinstance(self._socket, _Proxy) else ""
+            is_answered = isinstance(trouble, UntrustedKey | Rejected)
+            said = self._proxy.read_errors() if self._proxy and not is_answered else ""
             self.close()
-            through = f"{host.called} cannot be reached through {host.jump}: {said}"
+            through = f"{host.called} cannot be reached through `{shlex.join(host.proxy)}`: {said}"
             raise Unreachable(through if said else _explain(host, trouble)) from None
-        self._client.get_transport().set_keepalive(ALIVE_S)
+        self._transport.set_keepalive(ALIVE_S)
 
     @property
     def has_ended(self) -> bool:
-        transport = self._client.get_transport()
-        return transport is None or not transport.is_active()
+        return not self._transport.is_active()
 
     def start(self, command: str) -> socket.socket:
         """Starts a command as root. Returns a socket for its input and output. Raises Unreachable.
@@ -84,7 +83,7 @@ class Connection:
         """
         sudo = "sudo -n -- " if self._host.needs_sudo else ""
         try:
-            channel = self._client.get_transport().open_session(timeout=CONNECT_S)
+            channel = self._transport.open_session(timeout=CONNECT_S)
             channel.set_combine_stderr(True)
             channel.exec_command(f"{sudo}env PATH={PATH} LC_ALL=C.UTF-8 {command}")
         except (OSError, EOFError, _ssh.SSHException) as trouble:
@@ -102,9 +101,8 @@ class Connection:
     def forward(self, client: socket.socket, address: str, port: int) -> None:
         """Connects the socket `client` to a port that the host can reach."""
         try:
-            transport = self._client.get_transport()
             place = ("127.0.0.1", 0)
-            channel = transport.open_channel("direct-tcpip", (address, port), place, timeout=CONNECT_S)
+            channel = self._transport.open_channel("direct-tcpip", (address, port), place, timeout=CONNECT_S)
         except Exception:  # nothing listens on this port, so the client sees a broken connection
             client.close()
         else:
@@ -114,14 +112,27 @@ class Connection:
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)  # otherwise, paramiko's `close` would wait for the host
         with contextlib.suppress(Exception):
-            self._client.close()
+            self._transport.close()
         self._socket.close()
+        if self._proxy:
+            self._proxy.end()
 
 
-def _reach(host: Host) -> socket.socket | _Proxy:
+class _Transport(_ssh.Transport):
+    """Asks the host first for a key that the known_hosts files can vouch for."""
+
+    def __init__(self, connected: socket.socket, keys: HostKeys) -> None:
+        _ssh.Transport.__init__(self, connected)
+        self.banner_timeout = self.auth_timeout = self.channel_timeout = CONNECT_S
+        self._keys = keys
+
+    @property
+    def preferred_keys(self) -> tuple[str, ...]:
+        return tuple(sorted(_ssh.Transport.preferred_keys.fget(self), key=self._keys.rank))
+
+
+def _reach(host: Host) -> socket.socket:
     try:
-        if host.proxy:
-            return _Proxy(host.proxy)
         connected = socket.create_connection((host.address, host.port), CONNECT_S)
     except OSError as trouble:
         raise Unreachable(
@@ -158,57 +169,49 @@ def _pass_on(client: socket.socket, channel: Any) -> None:
 def _explain(host: Host, trouble: Exception) -> str:
     reason = str(trouble) or type(trouble).__name__
     match trouble:
-        case _UnknownKey():
+        case UntrustedKey():
+            return reason
+        case Rejected():
             return (
-                f"The key of {host.called} ({reason}) is not in {host.known_hosts_file}: compare it with the real one "
-                "(run `ssh-keygen -lf /etc/ssh/ssh_host_ed25519_key.pub` on the host) and connect once with ssh, or set "
-                "`accept_new: true` in the hosts file."
-            )
-        case _ssh.BadHostKeyException():
-            return (
-                f"The key of {host.called} differs from the one in {host.known_hosts_file}, so this may be another machine. "
-                f"If the host was reinstalled, run `ssh-keygen -R {host.address}`."
-            )
-        case _ssh.AuthenticationException() | _ssh.PasswordRequiredException():
-            return (
-                f"{host.called} rejected the login of {host.user} ({reason}): in the hosts file, name a key that it accepts "
-                "(`key:`) or the variable with the password (`password_variable:`), or add a key to the SSH agent."
+                f"{host.called} rejected the login of {host.user} ({reason}): add a key that it accepts to the SSH agent. "
+                "Or, in the hosts file, name the `user:`, the `key:`, or the variable with the password (`password_variable:`)."
             )
         case _:
             return f"The connection to {host.called} at port {host.port} failed: {reason}."
 
 
-class _Proxy(_ssh.ProxyCommand):
-    """A connection through a command such as `ssh -W`. It has the socket methods that paramiko calls."""
+class _Proxy:
+    """A command such as `ssh -W`, whose input and output lead to the host's SSH server."""
 
-    def close(self) -> None:
-        self.process.terminate()
+    def __init__(self, command: tuple[str, ...]) -> None:
+        """Starts the command. Raises OSError if this fails."""
+        self.socket, theirs = socket.socketpair()
+        self._errors = tempfile.TemporaryFile()  # noqa: SIM115  `end` closes it
+        self._ending = threading.Lock()
+        with theirs:
+            # In a session of its own, it survives Ctrl-C, so that sunder can still clean up the host.
+            self._process = subprocess.Popen(
+                command,
+                stdin=theirs.fileno(),
+                stdout=theirs.fileno(),
+                stderr=self._errors,
+                env=processes.child_environment(os.environ),
+                start_new_session=True,
+            )
 
-    def shutdown(self, how: int) -> None:
-        self.close()
+    def read_errors(self) -> str:
+        """Returns what the command has printed about a failure."""
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self._process.wait(PROXY_EXIT_S)
+        self._errors.seek(0)
+        return " ".join(self._errors.read(CHUNK_BYTES).decode(errors="replace").split())
 
-    def complaint(self) -> str:
-        """Returns why the command has exited, or "" if it still runs."""
-        if self.process.poll() is None:
-            return ""
-        return " ".join(self.process.stderr.read().decode(errors="replace").split())
-
-
-class _UnknownKey(Exception):
-    """The host's key is not in the known_hosts file."""
-
-
-class _UnknownKeys(_ssh.MissingHostKeyPolicy):
-    """Rejects unknown keys, or adds them to the known_hosts file if the settings allow this."""
-
-    def __init__(self, host: Host) -> None:
-        self._host = host
-
-    def missing_host_key(self, client: Any, hostname: str, key: Any) -> None:
-        if not self._host.accept_new:
-            raise _UnknownKey(f"{key.get_name()} {key.fingerprint}")
-        path = self._host.known_hosts_file
-        with _KNOWN_HOSTS_LOCK:
-            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            with path.open("a") as file:
-                file.write(f"{hostname} {key.get_name()} {key.get_base64()}\n")
+    def end(self) -> None:
+        """Ends the command and its children. Any thread may call this, also repeatedly."""
+        with self._ending:
+            for number in (signal.SIGTERM, signal.SIGKILL):
+                with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+                    if self._process.returncode is None:
+                        os.killpg(self._process.pid, number)
+                        self._process.wait(PROXY_EXIT_S)
+            self._errors.close()

@@ -3,9 +3,10 @@
 import contextlib
 import ipaddress
 import os
-import shlex
+import re
 import socket
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -15,33 +16,40 @@ from sunder.harness.common import masking
 from sunder.harness.common.decoding import decode
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.yaml_text import read_yaml
+from sunder.harness.worlds.hosts import openssh
 from sunder.harness.worlds.nodes.agents.host import has_address
 from sunder.history import plural
 from sunder.history.values import as_mapping
 
-SSH_CONFIG = Path("~/.ssh/config")
 EXAMPLE = "hosts: [10.0.0.11, 10.0.0.12, 10.0.0.13]"
 
 
-class Host(msgspec.Struct, frozen=True, kw_only=True):
+class _Entry(msgspec.Struct, frozen=True, kw_only=True):
+    """One host in the file. docs/guides/ssh.md describes the keys. Their values override the SSH configuration."""
+
+    address: str = ""
+    name: str = ""
+    cluster_address: str | None = None
+    port: int | None = None
+    user: str | None = None
+    jump: str | None = None
+    key: str | None = None
+    password_variable: str | None = None
+    known_hosts: str | None = None
+    accept_new: bool = False
+    sudo: bool | None = None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Host(openssh.Destination):
     """One host, and how to log in to it."""
 
-    address: str
-    """The name or IP address for SSH, or the name of a host in ~/.ssh/config."""
     name: str = ""
     """The name of the host in messages."""
     cluster_address: str | None = None
     """The host's IPv4 address for connections from the other hosts. By default, sunder looks for it on the host."""
-    port: int = 22
-    user: str = "root"
-    jump: str | None = None
-    """The SSH server through which this machine reaches the host, as `USER@HOST:PORT`."""
-    key: str | None = None
-    """The file with the private key. By default, the keys of the SSH agent and those in ~/.ssh are tried."""
     password_variable: str | None = None
     """The environment variable that contains the password of the user or of the private key."""
-    known_hosts: str | None = None
-    """The file with the keys of known hosts. By default, ~/.ssh/known_hosts."""
     accept_new: bool = False
     """Whether to accept and store the key of an unknown host. A changed key is never accepted."""
     sudo: bool | None = None
@@ -52,19 +60,9 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
         """Returns the name of the host for messages."""
         return f"{self.name} ({self.address})" if self.name else self.address
 
-    @property
-    def proxy(self) -> str:
-        """The command that connects to the host's SSH server. Empty if this machine connects directly."""
-        if not self.jump:
-            return ""
-        *others, last = self.jump.split(",")
-        through = ["-J", ",".join(others)] if others else []
-        place = f"[{self.address}]:{self.port}"
-        return shlex.join(["ssh", "-o", "BatchMode=yes", *through, "-W", place, f"ssh://{last}"])
-
     def is_at(self, address: str) -> bool:
         """Whether this machine can reach the host directly at this address."""
-        if self.jump:
+        if self.proxy:
             return False
         with contextlib.suppress(OSError):
             return any(place[0] == address for *_, place in socket.getaddrinfo(self.address, self.port))
@@ -73,10 +71,6 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def needs_sudo(self) -> bool:
         return self.user != "root" if self.sudo is None else self.sudo
-
-    @property
-    def known_hosts_file(self) -> Path:
-        return Path(self.known_hosts or "~/.ssh/known_hosts").expanduser()
 
     def password(self, environment: Mapping[str, str]) -> str | None:
         """Returns the password from the environment, or None if the host needs no password.
@@ -129,59 +123,69 @@ def assign(hosts: tuple[Host, ...], nodes: Iterable[str], path: str) -> dict[str
     return dict(zip(names, hosts, strict=False))
 
 
-def _host(path: Path, number: int, entry: object, shared: Mapping[str, Any]) -> Host:
-    own: object = {"address": entry} if isinstance(entry, str) else entry
-    written = as_mapping(own)
-    explicit = {**shared, **written}
-    configured = _from_ssh_config(explicit.get("address"))
-    place = configured.pop("address", "")
-    host = decode({"address": "", **configured, **explicit}, Host, f"{path}, host {number}")
-    if place:
-        host = msgspec.structs.replace(host, address=place, name=host.name or host.address)
-    if not host.address:
+def _host(path: Path, number: int, written: object, shared: Mapping[str, Any]) -> Host:
+    own: object = {"address": written} if isinstance(written, str) else written
+    entry = decode({**shared, **as_mapping(own)}, _Entry, f"{path}, host {number}")
+    if not entry.address:
         raise UsageError(f"{path}: host {number} has no address: write `address: 10.0.0.11`")
-    problem = _problem(host)
-    if problem:
-        raise UsageError(f"{path}, host {number}: {problem}")
+    try:
+        _check_entry(entry)
+        host = _resolve(entry)
+        _check_address(host)
+    except UsageError as problem:
+        raise UsageError(f"{path}, host {number}: {problem}") from None
     return host
 
 
-def _from_ssh_config(name: object) -> dict[str, Any]:
-    file = SSH_CONFIG.expanduser()
-    if not isinstance(name, str) or not name or not file.is_file():
-        return {}
-    from paramiko import SSHConfig
+def _resolve(entry: _Entry) -> Host:
+    found = openssh.resolve(entry.address, port=entry.port, user=entry.user, jump=entry.jump)
+    login = found.login
+    if entry.key is not None:
+        login = replace(login, identity_files=(entry.key,), identities_only=True)
+    if entry.known_hosts:
+        login = replace(login, known_hosts_files=(entry.known_hosts,))
+    return Host(
+        address=found.address,
+        port=found.port,
+        user=found.user,
+        proxy=found.proxy,
+        login=login,
+        name=entry.name or (entry.address if entry.address.lower() != found.address.lower() else ""),
+        cluster_address=entry.cluster_address,
+        password_variable=entry.password_variable,
+        accept_new=entry.accept_new,
+        sudo=entry.sudo,
+    )
 
-    found: dict[str, Any] = dict(cast("Any", SSHConfig).from_path(str(file)).lookup(name))
-    jump = found.get("proxyjump")
-    settings = {
-        "user": found.get("user"),
-        "jump": None if jump == "none" else jump,
-        # Like ssh, skip keys that do not exist.
-        "key": next((key for key in found.get("identityfile", ()) if Path(key).is_file()), None),
-    }
-    if "port" in found:
-        settings["port"] = int(found["port"])
-    if found["hostname"] != name:
-        settings["address"] = found["hostname"]
-    return {key: value for key, value in settings.items() if value is not None}
 
-
-def _problem(host: Host) -> str:
-    if not host.jump:
+def _check_entry(entry: _Entry) -> None:
+    if re.search(r"^-|[\s@'\"`$\\;&<>|(){},]", entry.address):
+        raise _no_such_host(entry.address)
+    if entry.cluster_address is not None:
         try:
-            found = socket.getaddrinfo(host.address, host.port, type=socket.SOCK_STREAM)
-        except OSError:
-            return f"there is no host {host.address}: write its address, or describe it in ~/.ssh/config"
-        if any(has_address(str(place[0])) for *_, place in found):
-            return f"{host.address} is this machine, and faults would disturb sunder itself: use another host"
-    if host.cluster_address is not None:
-        try:
-            ipaddress.IPv4Address(host.cluster_address)
+            ipaddress.IPv4Address(entry.cluster_address)
         except ValueError:
-            return f"cluster_address {host.cluster_address!r} is not an IPv4 address: firewall rules need one"
-    if not 0 < host.port < 65_536:
-        return f"there is no port {host.port}: choose 1 to 65535"
-    if host.key is not None and not Path(host.key).expanduser().is_file():
-        return f"there is no key {host.key}: name a file with a private key"
-    return ""
+            raise UsageError(
+                f"cluster_address {entry.cluster_address!r} is not an IPv4 address: firewall rules need one"
+            ) from None
+    if entry.port is not None and not 0 < entry.port < 65_536:
+        raise UsageError(f"there is no port {entry.port}: choose 1 to 65535")
+    if entry.key is not None and not Path(entry.key).expanduser().is_file():
+        raise UsageError(f"there is no key {entry.key}: name a file with a private key")
+
+
+def _check_address(host: Host) -> None:
+    if host.proxy:
+        return  # only the proxy knows what the address means
+    try:
+        found = socket.getaddrinfo(host.address, host.port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError):
+        raise _no_such_host(host.address) from None
+    if any(has_address(str(place[0])) for *_, place in found):
+        raise UsageError(
+            f"{host.address} is this machine, and faults would disturb sunder itself: use another host"
+        )
+
+
+def _no_such_host(address: str) -> UsageError:
+    return UsageError(f"there is no host {address}: write its address, or describe it in ~/.ssh/config")

@@ -3,17 +3,33 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import contextlib
+import os
+import shutil
 import subprocess
 from pathlib import Path
 
+import paramiko
 import pytest
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.worlds.hosts import inventory, shell
+from sunder.harness.worlds.hosts import inventory, openssh, shell
+from sunder.harness.worlds.hosts.host_keys import HostKeys, UntrustedKey
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.agents import host
+
+
+@pytest.fixture(autouse=True)
+def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The only configuration that ssh reads in these tests."""
+    (tmp_path / "config").touch()
+    (tmp_path / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} -F {tmp_path}/config "$@"\n')
+    (tmp_path / "ssh").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    return tmp_path / "config"
 
 
 def read(folder: Path, text: str) -> tuple[Host, ...]:
@@ -27,9 +43,9 @@ def test_settings_of_a_host_override_shared_ones(tmp_path: Path) -> None:
         tmp_path,
         "user: ops\nport: 2222\nhosts:\n  - 10.0.0.1\n  - {address: 10.0.0.2, name: rack2, user: root}\n",
     )
-    assert first == Host(address="10.0.0.1", user="ops", port=2222)
+    assert first == Host(address="10.0.0.1", user="ops", port=2222, login=first.login)
     assert first.needs_sudo
-    assert second == Host(address="10.0.0.2", name="rack2", user="root", port=2222)
+    assert second == Host(address="10.0.0.2", name="rack2", user="root", port=2222, login=second.login)
     assert not second.needs_sudo
     assert second.called == "rack2 (10.0.0.2)"
 
@@ -44,10 +60,11 @@ def test_settings_of_a_host_override_shared_ones(tmp_path: Path) -> None:
         ("hosts: [{adress: 10.0.0.1}]", "host 1 'adress': did you mean 'address'?"),
         ("hosts: [{name: a}]", "host 1 has no address"),
         ("hosts: [7]", "host 1 has no address"),
-        ("hosts: [{address: 10.0.0.1, port: ssh}]", "port: expected a whole number, got text"),
+        ("hosts: [{address: 10.0.0.1, port: ssh}]", "port: expected a whole number or nothing, got text"),
         ("hosts: [{address: 10.0.0.1, port: 70000}]", "there is no port 70000"),
         ("hosts: [rack2.invalid]", "there is no host rack2.invalid: write its address, or describe it in"),
         ("hosts: ['10.0.0.1; reboot']", "there is no host 10.0.0.1; reboot"),
+        ("hosts: [-oProxyCommand=reboot]", "there is no host -oProxyCommand=reboot"),
         ("hosts: [localhost]", "localhost is this machine"),
         ("hosts: ['::1']", "::1 is this machine"),
         ("hosts: [{address: 10.0.0.1, cluster_address: 'fd00::1'}]", "'fd00::1' is not an IPv4 address"),
@@ -73,26 +90,48 @@ Host old
   ProxyJump none
 Host *
   ProxyJump other.example
-  IdentityFile {0}/missing
-  IdentityFile {0}/config
+  IdentityFile {0}/first
+  IdentityFile {0}/%r@%h
 """
 
 
-def test_names_are_looked_up_in_the_ssh_configuration(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(inventory, "SSH_CONFIG", tmp_path / "config")
-    (tmp_path / "config").write_text(CONFIG.format(tmp_path))
+def test_names_are_looked_up_in_the_ssh_configuration(tmp_path: Path, config: Path) -> None:
+    (tmp_path / "included").write_text(CONFIG.format(tmp_path))
+    config.write_text(f"Include {tmp_path}/included")
     rack, old = read(tmp_path, "hosts: [rack1, {address: old, user: root, port: 23}]")
     assert (rack.address, rack.name, rack.user, rack.port) == ("rack1.lab.example", "rack1", "ops", 2222)
-    assert rack.proxy == "ssh -o BatchMode=yes -W '[rack1.lab.example]:2222' ssh://gate.example"
-    assert (old.address, old.user, old.port, old.proxy) == ("10.0.0.7", "root", 23, "")
-    assert old.key == f"{tmp_path}/config"
+    assert " ".join(rack.proxy) == "ssh -o BatchMode=yes -W [rack1.lab.example]:2222 ssh://gate.example"
+    assert (old.address, old.user, old.port, old.proxy) == ("10.0.0.7", "root", 23, ())
+    assert old.login.identity_files == (f"{tmp_path}/first", f"{tmp_path}/root@10.0.0.7")
 
 
-def test_several_servers_can_lie_between() -> None:
-    host = Host(address="fd00::11", jump="a@first:23,second")
-    assert host.proxy == "ssh -o BatchMode=yes -J a@first:23 -W '[fd00::11]:22' ssh://second"
+def test_several_servers_can_lie_between(tmp_path: Path) -> None:
+    (host,) = read(tmp_path, "hosts: [{address: 'fd00::11', jump: 'a@first:23,second'}]")
+    assert " ".join(host.proxy) == "ssh -o BatchMode=yes -J a@first:23 -W [fd00::11]:22 ssh://second"
+
+
+def test_a_mistake_in_the_ssh_configuration_is_reported(tmp_path: Path, config: Path) -> None:
+    config.write_text("Prot 22")
+    with pytest.raises(UsageError, match=r"host 1: ssh does not know how to reach db1 .*line 1: Bad conf"):
+        read(tmp_path, "hosts: [db1]")
+
+
+@pytest.mark.parametrize(
+    ("options", "problem"),
+    [("-h -n db1", None), ("-h -n db2", "is not in"), ("-n db1", "is not for a host")],
+    ids=["valid", "altered", "for a user"],
+)
+def test_a_certificate_must_be_signed_for_this_host(
+    tmp_path: Path, options: str, problem: str | None
+) -> None:
+    script = f"for key in ca host; do ssh-keygen -q -t ed25519 -N '' -C '' -f $key; done; ssh-keygen -q -s ca -I id {options} host.pub"
+    subprocess.run(["sh", "-ec", script], cwd=tmp_path, check=True)
+    (tmp_path / "known").write_text(f"@cert-authority db* {(tmp_path / 'ca.pub').read_text()}")
+    blob = base64.b64decode((tmp_path / "host-cert.pub").read_text().split()[1])
+    presented = paramiko.Ed25519Key(data=blob.replace(b"db2", b"db1"))
+    keys = HostKeys.read(Host(address="db1", login=openssh.Login(known_hosts_files=(f"{tmp_path}/known",))))
+    with pytest.raises(UntrustedKey, match=problem) if problem else contextlib.nullcontext():
+        keys.check(presented)
 
 
 def test_a_password_must_be_in_the_environment() -> None:
