@@ -88,7 +88,7 @@ class HiddenExits(NamedTuple):
 
     exits: Sequence[tuple[str, str]] = ()
     """For each exit, the name of the program and how it exited. The name is empty if the node runs only one program."""
-    first_status: int = 0
+    first_status: int | None = None
     """The exit status of the first process if it has ended. Its children may still run."""
 
 
@@ -119,8 +119,8 @@ class RunningNode(ABC):
     """What sunder has done to end the current process."""
     _has_ended = True
     """Whether the exit of the last process is already recorded in `exits`."""
-    _has_failed = False
-    """Whether `exits` already records that the first process has failed, while its children still run."""
+    _has_orphans = False
+    """Whether `exits` already records the exit of the first process, while its children still run."""
     usual_ports = frozenset[int]()
     """For a program without a client port: the ports on which it was first seen listening during the run."""
     _learns_ports = False
@@ -437,12 +437,13 @@ class RunningNode(ABC):
             ended = [("", await self.exit())]
         # Read the output after the state, so that it has the last lines of a dead process.
         hidden, first_status = await self.take_hidden_exits(is_dead=is_dead)
+        is_news = first_status is not None and not (is_dead or self._cause or self._has_orphans)
         # A program may start the database in the background, and then exit with the status 0.
-        if first_status and not (is_dead or self._cause or self._has_failed):
-            hidden, self._has_failed = [*hidden, ("", f"exit status {first_status}")], True
+        if is_news and (first_status or await self._has_first_stopped_serving()):
+            hidden, self._has_orphans = [*hidden, ("", f"exit status {first_status}")], True
         await self.read_output(is_dead=is_dead, is_last=is_last)
         self._record(hidden, "")
-        self._record([] if self._has_failed else ended, self._cause)
+        self._record([] if self._has_orphans else ended, self._cause)
         self._has_ended |= is_dead
         self._running_ns = self._running_ns if is_dead else asked_ns
         if not (is_dead or self._cause):
@@ -451,6 +452,13 @@ class RunningNode(ABC):
         with contextlib.suppress(NodeProblem):
             cause = self._cause or (LEFT_CLUSTER if self.is_dismissed else "")
             await self.children.poll(self.pid, self.server_pid, cause, is_dead=is_dead)
+
+    async def _has_first_stopped_serving(self) -> bool:
+        """Whether the first process was the server, and has left its port to no other process."""
+        return self.server is not None and self.server.pid == self.pid and not await self._is_listening()
+
+    async def _is_listening(self) -> bool:
+        return bool(self._listener.port and await self._table.find_server(self._listener.port))
 
     async def _watch_server(self, *, is_last: bool) -> None:
         """Records the exit of a server that is not the first process of its node."""
@@ -469,7 +477,7 @@ class RunningNode(ABC):
 
     def _begin(self, began_ns: int) -> None:
         """Notes that the node has a new process."""
-        self._cause, self._has_ended, self._has_failed, self._running_ns = "", False, False, began_ns
+        self._cause, self._has_ended, self._has_orphans, self._running_ns = "", False, False, began_ns
         self._listener = Listener(self._table, self.program.port)
 
     def _record(self, ended: Sequence[tuple[str, str]], cause: str) -> None:
@@ -566,9 +574,13 @@ class RunningNode(ABC):
         finally:
             await self.send("CONT")
 
+    async def has_exited(self) -> bool:
+        """Whether the program has exited. It may have left helpers that serve no clients, such as an exporter of metrics."""
+        return await self.state() == "dead" or (self._has_orphans and not await self._is_listening())
+
     async def stays_dead(self) -> bool:
-        """Whether the process has exited, and will not run again unless sunder starts it."""
-        return await self.state() == "dead" and not self.will_restart
+        """Whether the program has exited, and will not run again unless sunder starts it."""
+        return await self.has_exited() and not self.will_restart
 
     async def unready(self) -> str:
         """Returns why the program does not serve clients, or "" if it does.
@@ -606,7 +618,7 @@ class RunningNode(ABC):
 
     async def _is_gone(self) -> bool:
         with contextlib.suppress(NodeProblem):  # the machine may still come back
-            return await self.state() == "dead"
+            return await self.has_exited()
         return False
 
     async def answers(self, limit_s: float) -> bool:
@@ -622,7 +634,7 @@ class RunningNode(ABC):
                     self.obstacle = await self.unready()
                     if not self.obstacle:
                         return True
-                    if await self.state() == "dead" and (self.neighbours or not self.will_restart):
+                    if await self.has_exited() and (self.neighbours or not self.will_restart):
                         return False
                     # The convergence time after a restart counts from when the node is seen ready, so keep the polls
                     # frequent.

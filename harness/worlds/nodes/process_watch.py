@@ -152,7 +152,7 @@ async def _down(node: RunningNode) -> str:
             if not node.program.port:
                 return await _await_ports(node)
             return "" if node.is_cut_off or node.has_left else await await_life(node, LAST_ANSWER_S)
-        if await node.state() == "dead":
+        if await node.has_exited():
             return await _obstacle(node) if node.is_held_back else EXITED
     return node.obstacle or "no answer"
 

@@ -156,7 +156,8 @@ class ShellNode(RunningNode):
     async def take_hidden_exits(self, *, is_dead: bool) -> HiddenExits:
         files = await self._read_files(EXIT, ENDED)
         self._read.pop(EXIT, None)  # each launch replaces this file
-        return HiddenExits(parse_ended(files.get(ENDED, ())), int("".join(files.get(EXIT, ())) or 0))
+        status = "".join(files.get(EXIT, ()))
+        return HiddenExits(parse_ended(files.get(ENDED, ())), int(status) if status else None)
 
     async def _child_states(self) -> str:
         """Returns the state letters of all other processes in the process group."""

@@ -107,7 +107,7 @@ class SimulatedNode(RunningNode):
         exits = parse_ended(lines.decode(errors="replace").splitlines())
         known, self._deaths = len(self._deaths), supervisor.list_deaths(self.name)
         loops = [(each.name, ENDLESS_LOOP) for each in self._deaths[known:] if each.is_loop]
-        return HiddenExits([*loops, *exits], first_status=supervisor.read_status(self.job) or 0)
+        return HiddenExits([*loops, *exits], first_status=supervisor.read_status(self.job))
 
     async def kill_children(self) -> None:
         if self.job >= 0 and await self.exit() and await self.state() != "dead":

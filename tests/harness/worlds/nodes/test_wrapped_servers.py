@@ -34,6 +34,8 @@ while True:
     if sys.argv[2] == "reopens":
         server.close()
         server = socket.create_server(("", int(sys.argv[1])))
+    elif sys.argv[2] == "finishes":
+        os._exit(0)
     elif sys.argv[2] == "exits" or os.fork():
         os._exit(1)
 """
@@ -260,3 +262,27 @@ def test_a_kill_does_not_hide_the_exit_of_a_daemon(folder: Path, rest: str, how:
 
     node = play(folder, f"setsid -f SERVER exits; exec {rest}", scene)
     assert [each.how for each in node.exits if not each.cause] == [how]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("server", "exits", "is_down"),
+    [
+        ("exits", ["exit status 1"], True),
+        ("finishes", ["exit status 0"], True),
+        ("forks", ["exit status 1"], False),  # its child serves the clients
+    ],
+)
+def test_a_helper_does_not_keep_a_node_up_whose_server_has_exited(
+    folder: Path, server: str, exits: list[str], is_down: bool
+) -> None:
+    async def scene(node: ShellNode) -> None:
+        await appears(folder / "serving")
+        await node.notice_exits()
+        (folder / "go").touch()
+        await until(lambda: Path(shell_node.EXIT).exists() and Path(shell_node.EXIT).read_text())
+        await node.notice_exits()
+        assert [each.how for each in node.exits] == exits
+        assert (await node.state(), await node.stays_dead()) == ("running", is_down)
+
+    play(folder, f"sleep 600 & exec SERVER {server}", scene)
