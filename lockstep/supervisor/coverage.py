@@ -12,6 +12,7 @@ from sunder.lockstep.protocol import Watchlist
 from sunder.lockstep.supervisor.processes import list_program
 from sunder.lockstep.supervisor.scheduler import Process, Thread
 from sunder.lockstep.supervisor.tracee import RIP, Tracee
+from sunder.machine.demangling import demangle
 from sunder.machine.failpoints.functions import Code, Function, read_own_functions
 
 INVALID = 0x06
@@ -53,7 +54,7 @@ class Coverage:
         program, file = os.path.basename(os.readlink(path)), os.stat(path)
         if (key := (program, file.st_size, file.st_mtime_ns)) not in self._programs:
             self._programs[key] = {}
-            for at, each in read_own_functions(process.pid).items():
+            for at, each in read_own_functions(process.pid, demangle).items():
                 if (name := f"{program}/{each.name}") not in self._watchlist.reached:
                     self._programs[key][at] = each._replace(name=name)
                     self.functions.setdefault(name, False)

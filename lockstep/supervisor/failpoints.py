@@ -26,6 +26,7 @@ from sunder.lockstep.supervisor.scheduler import (
     Wait,
 )
 from sunder.lockstep.supervisor.tracee import ARGUMENTS, NUMBER, RIP
+from sunder.machine.demangling import demangle
 from sunder.machine.disk.requests import DiskRequest
 from sunder.machine.failpoints import functions
 from sunder.machine.failpoints.calls import (
@@ -96,7 +97,7 @@ class Failpoints:
     def notice_program(self, process: Process) -> None:
         self.notice_end(process)
         if process in list_program(self._node) and not self._has_left:
-            self._programs[process] = functions.Process(process.pid)
+            self._programs[process] = functions.Process(process.pid, demangle)
             self._set_breakpoints(process)
 
     def notice_end(self, process: Process) -> None:

@@ -17,6 +17,7 @@ from sunder.lockstep.supervisor.clock import MS, RANDOM_63, RANDOM_64, US
 from sunder.lockstep.supervisor.scheduler import Monitor, Process, Scheduler, Thread, Wait
 from sunder.lockstep.supervisor.tcp import BUFFER_BYTES_MIN, TcpSocket
 from sunder.lockstep.supervisor.tracee import NUMBER, RDI, RDX, RIP, RSI
+from sunder.machine.demangling import demangle
 from sunder.machine.failpoints.functions import Code, Function, read_functions
 from sunder.machine.syscalls import Call
 
@@ -60,7 +61,7 @@ def limit_cores(thread: Thread, mask_bytes: int, cores: int) -> int:
 def _replace_generators(process: Process) -> None:
     file = os.stat(path := f"/proc/{process.pid}/exe")
     if (key := (file.st_ino, file.st_size, file.st_mtime_ns)) not in _generators:
-        found = read_functions(path, lambda symbol: (symbol if symbol in GENERATORS else "", ""))
+        found = read_functions(path, demangle, lambda symbol: (symbol if symbol in GENERATORS else "", ""))
         _generators[key] = {at: each for at, each in found.items() if each.name in GENERATORS}
     with closing(Code(process.pid, _generators[key])) as code:
         for address, function in code.functions.items():

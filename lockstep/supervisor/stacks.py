@@ -13,6 +13,7 @@ from sunder.lockstep.supervisor.cores import Region, list_regions
 from sunder.lockstep.supervisor.scheduler import Thread
 from sunder.lockstep.supervisor.tracee import RBP, RIP, RSP, Address
 from sunder.lockstep.supervisor.unwinding import AT_ENTRY, BP, SP, WITH_FRAME_POINTER, Rule, Table
+from sunder.machine.demangling import demangle
 from sunder.machine.failpoints.functions import (
     Function,
     list_sections,
@@ -112,7 +113,7 @@ class _Walk:
     def _read_file(self, path: str) -> _File:
         """An interpreter and its libraries get no functions, because those say nothing about its script."""
         thread, base = self._thread, next(each.start for each in self._regions if each.path == path)
-        if _SYSTEM_LIBRARY.match(os.path.basename(path)) or not read_program(thread.tid):
+        if _SYSTEM_LIBRARY.match(os.path.basename(path)) or not read_program(thread.tid, demangle):
             return _File(Table(thread.memory, base, range(0)), {}, is_go=False)
         with ExitStack() as stack:
             file = f"/proc/{thread.tid}/exe"
@@ -121,7 +122,9 @@ class _Walk:
                 file = f"/proc/self/fd/{fd}"
             sections = list_sections(file)
             table = Table(thread.memory, base, sections.get(".eh_frame", range(0)))
-            return _File(table, read_functions(file, _name_any_go), is_go=".go.buildinfo" in sections)
+            return _File(
+                table, read_functions(file, demangle, _name_any_go), is_go=".go.buildinfo" in sections
+            )
 
 
 def _name_any_go(symbol: str) -> tuple[str, str]:

@@ -16,7 +16,7 @@ SINGLE_WRITES_MAX = 200
 GO_TABLES = {b"\xfa\xff\xff\xff\0\0": 16, b"\xf0\xff\xff\xff\0\0": 18, b"\xf1\xff\xff\xff\0\0": 20}
 """The first bytes of Go's function table, and the release 1.x that introduced each format."""
 
-_OF_LANGUAGE = re.compile(r"_|<|(std|core|alloc|__gnu_cxx)::")
+OF_LANGUAGE = re.compile(r"_|(std|core|alloc|hashbrown|gimli|addr2line|rustc_demangle|panic_unwind)::")
 """Matches the functions of the compiler and the standard library in C, C++ and Rust."""
 
 _WRAPPER = re.compile(r"(ba|da|a)?sh|busybox|sleep|tee|cat|tini|dumb-init|docker-init|runuser|su|sudo")
@@ -40,14 +40,16 @@ class Function(NamedTuple):
 
 NameGo = Callable[[str], tuple[str, str]]
 """Takes the symbol of a Go function. Returns its name and its publisher. An empty name means that the function is skipped."""
+Demangle = Callable[[str], str]
+"""The same for a symbol of C++ or Rust, without a publisher (machine/demangling.py)."""
 
 
-def read_functions(path: str, name_go: NameGo | None = None) -> dict[int, Function]:
+def read_functions(path: str, demangle: Demangle, name_go: NameGo | None = None) -> dict[int, Function]:
     """Returns the functions of an x86-64 program by their offsets in its file. By default, omits the standard library."""
     with open(path, "rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as image:
         try:
             return (
-                _read_elf(image, name_go or shorten_go_name)
+                _read_elf(image, demangle, name_go or shorten_go_name)
                 if image[:5] == b"\x7fELF\x02" and image[18] == 62
                 else {}
             )
@@ -70,7 +72,7 @@ def _read_sections(image: mmap.mmap) -> list[tuple[str, tuple[int, ...]]]:
     return [(_read_text(image, headers[names][4] + each[0]), each) for each in headers]
 
 
-def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
+def _read_elf(image: mmap.mmap, demangle: Demangle, name_go: NameGo) -> dict[int, Function]:
     sections = dict(listed := _read_sections(image))
     _, _, _, start, offset, length, _ = sections[".text"]
     go = next((each for name, each in sections.items() if name.endswith(".gopclntab")), None)
@@ -83,7 +85,7 @@ def _read_elf(image: mmap.mmap, name_go: NameGo) -> dict[int, Function]:
     if not named and symbols:
         is_go = ".go.buildinfo" in sections
         for address, symbol in _list_symbols(image, symbols[4], symbols[5], listed[symbols[6]][1][4]):
-            name, publisher = name_go(symbol) if is_go else (demangle(symbol), "")
+            name, publisher = name_go(symbol) if is_go else (_name_native(symbol, demangle), "")
             named.append((address, name, publisher))
     found = (
         (address - start + offset, name, publisher)
@@ -143,21 +145,10 @@ def shorten_go_name(symbol: str) -> tuple[str, str]:
     return last.replace("(*", "").replace(")", ""), publisher
 
 
-def demangle(symbol: str) -> str:
-    """Returns the name of a function in C, C++ or Rust, without its parameters. It is empty for the standard library.
-
-    >>> demangle("_ZN2db3Log4syncEv"), demangle("_ZN2db4sync17h0123456789abcdefE"), demangle("_ZNSt6vectorD1Ev")
-    ('db::Log::sync', 'db::sync', '')
-    """
-    if prefix := re.match(r"_ZN?[KL]?", symbol):
-        parts: list[str] = []
-        rest = symbol[prefix.end() :]
-        while digits := re.match(r"\d+", rest):
-            end = digits.end() + int(digits[0])
-            parts.append(rest[digits.end() : end])
-            rest = rest[end:] if "N" in prefix[0] else ""
-        symbol = "::".join(part for part in parts if not re.fullmatch(r"h[0-9a-f]{16}", part))
-    return "" if _OF_LANGUAGE.match(symbol) else symbol
+def _name_native(symbol: str, demangle: Demangle) -> str:
+    if symbol.startswith(("_Z", "_R")):
+        return demangle(symbol)
+    return "" if OF_LANGUAGE.match(symbol) else symbol
 
 
 class Code:
@@ -224,22 +215,27 @@ _programs: dict[tuple[int, int, int], dict[int, Function]] = {}
 class Process:
     """The code of a traced process. A shell or a similar wrapper has no failpoints."""
 
-    def __init__(self, pid: int) -> None:
+    def __init__(self, pid: int, demangle: Demangle) -> None:
         """Raises OSError if the process has exited."""
         self.has_failpoints = not _WRAPPER.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe")))
-        self.code = Code(pid, read_program(pid))
+        self.code = Code(pid, read_program(pid, demangle))
 
 
-def read_program(pid: int) -> dict[int, Function]:
+def read_program(pid: int, demangle: Demangle) -> dict[int, Function]:
     """Like `read_functions`, for the program of a process. A shell or an interpreter has none."""
     path = f"/proc/{pid}/exe"
     name, file = os.path.basename(os.readlink(path)), os.stat(path)
     key = file.st_ino, file.st_size, file.st_mtime_ns  # no device: in lockstep, it differs on each node
     if key not in _programs:
         _programs[key] = (
-            {} if _WRAPPER.fullmatch(name) or _INTERPRETER.fullmatch(name) else read_functions(path)
+            {} if _WRAPPER.fullmatch(name) or _INTERPRETER.fullmatch(name) else read_functions(path, demangle)
         )
     return _programs[key]
+
+
+def forget_programs() -> None:
+    """Makes `read_program` read each program again, because `demangle` now knows more names."""
+    _programs.clear()
 
 
 def find_own_publishers(path: str) -> tuple[str, ...]:
@@ -250,11 +246,11 @@ def find_own_publishers(path: str) -> tuple[str, ...]:
     return () if main in ("", "command-line-arguments") else ("", shorten_go_name(f"{main}/main.main")[1])
 
 
-def read_own_functions(pid: int) -> dict[int, Function]:
+def read_own_functions(pid: int, demangle: Demangle) -> dict[int, Function]:
     """Like `read_functions`, for the program of a process. Leaves out libraries in Go, and what the compiler has added."""
     own = find_own_publishers(f"/proc/{pid}/exe")
     return {
         at: each
-        for at, each in read_program(pid).items()
+        for at, each in read_program(pid, demangle).items()
         if (not own or each.publisher in own) and not _GENERATED.search(each.name)
     }

@@ -4,6 +4,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
+NAMES_SUFFIX = ".names"
+"""On a real node, the demangled names are in the file that has the path of the tracer's folder and this suffix."""
+
 Action = Literal[
     "attach",  # starts to trace the node's processes
     "learn",  # records all failpoints that they pass
@@ -50,3 +53,5 @@ class FailpointAnswer:
     """The armed failpoint that a thread has reached, and the time since then."""
     held_ns: int = 0
     """The length of the hold, or 0 until it has ended."""
+    mangled: list[str] = field(default_factory=list[str])
+    """The new symbols that the tracer of a real node needs a name for. Their functions are no failpoints until then."""

@@ -134,6 +134,9 @@ class SimulatedFailpoints(_Simulated, Failpoints):
     async def _start_agent(self, node: RunningNode) -> None:
         """Does nothing, because the supervisor follows all threads anyway."""
 
+    async def _prepare_names(self, node: RunningNode) -> None:
+        """Does nothing, because the supervisor demangles the symbols itself."""
+
     async def _ask(self, node: RunningNode, request: FailpointRequest) -> FailpointAnswer:
         return supervisor.ask_failpoints(node.name, request)
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import shlex
 import time
 from collections import defaultdict
@@ -20,7 +21,7 @@ from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.machine.disk.file_systems import BEYOND_EXT4
 from sunder.machine.draws import Draws
 from sunder.machine.failpoints.calls import match_any
-from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.failpoints.requests import NAMES_SUFFIX, FailpointAnswer, FailpointRequest
 from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     ANY_OPERATION,
@@ -83,6 +84,8 @@ class Failpoints(Mechanism):
         self._moments = defaultdict[tuple[str, type | None], Catalog](Catalog)
         """The same for faults at ANY_MOMENT, whose samples have no functions. File errors and stops have separate catalogs."""
         self._number = 0
+        self._attached: set[str] = set()
+        """The nodes whose programs the agent has read."""
 
     @staticmethod
     def supports(printed: str) -> dict[str, Support]:
@@ -204,6 +207,7 @@ class Failpoints(Mechanism):
 
     async def _attach(self, node: RunningNode, *, restarts: bool) -> None:
         if restarts:
+            await self._prepare_names(node)
             await node.kill()
             await node.launch()
             if node.start_order and not await node.start_order.await_launch(node):
@@ -215,6 +219,13 @@ class Failpoints(Mechanism):
                 "attach", roots=node.pids, directory=node.program.directory, peers=[*self.nodes]
             ),
         )
+        self._attached.add(node.name)
+
+    async def _prepare_names(self, node: RunningNode) -> None:
+        """Gives the agent the names of the running program. After a restart, they would come too late for the recovery."""
+        if node.name not in self._attached:
+            await self._attach(node, restarts=False)
+            await self._ask(node, FailpointRequest("leave"))
 
     def _choose(self, catalog: Catalog, preferred: Sequence[str]) -> list[str]:
         others = (
@@ -309,7 +320,21 @@ class Failpoints(Mechanism):
         await self._agents[node.name].ensure_running()
 
     async def _ask(self, node: RunningNode, request: FailpointRequest) -> FailpointAnswer:
-        return FailpointAnswer(**await self._agents[node.name].ask(**asdict(request)))
+        """Also demangles the symbols that the agent has met (agents/failpoints/names.py)."""
+        agent = self._agents[node.name]
+        answer = FailpointAnswer(**await agent.ask(**asdict(request)))
+        if not answer.mangled:
+            return answer
+        names = await asyncio.to_thread(_encode_names, answer.mangled)
+        await node.remote.check_output(f"cat >>{agent.folder}{NAMES_SUFFIX}", content=names)
+        later = await self._ask(node, FailpointRequest("poll"))
+        return replace(later, seen=answer.seen | later.seen)
+
+
+def _encode_names(symbols: Iterable[str]) -> bytes:
+    from sunder.machine.demangling import demangle
+
+    return f"\n{json.dumps({symbol: demangle(symbol) for symbol in symbols})}".encode()
 
 
 def _is_lasting(fault: FailpointFault) -> bool:

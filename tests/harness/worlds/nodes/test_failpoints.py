@@ -293,7 +293,9 @@ def test_a_log_line_is_the_same_failpoint_on_any_day() -> None:
 def test_a_file_that_is_no_whole_program_has_no_functions(tmp_path: Path) -> None:
     (tmp_path / "script").write_text("#!/bin/sh\nexec database\n")
     (tmp_path / "packed").write_bytes(Path("/bin/sh").read_bytes()[:4096])
-    assert read_functions(str(tmp_path / "script")) == read_functions(str(tmp_path / "packed")) == {}
+    assert (
+        read_functions(str(tmp_path / "script"), str) == read_functions(str(tmp_path / "packed"), str) == {}
+    )
 
 
 def injections(folder: str) -> list[dict[str, Any]]:

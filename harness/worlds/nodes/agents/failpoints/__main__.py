@@ -13,10 +13,12 @@ import sys
 import time
 from dataclasses import asdict
 
-from sunder.machine.failpoints.requests import FailpointAnswer, FailpointRequest
+from sunder.machine.failpoints.functions import forget_programs
+from sunder.machine.failpoints.requests import NAMES_SUFFIX, FailpointAnswer, FailpointRequest
 
 from ..clock import descendants  # noqa: TID252  on nodes, the package has another name
 from ..requests import Requests  # noqa: TID252
+from .names import Names
 from .tracer import Tracer, read_status
 
 LEASE_S = 10.0
@@ -29,8 +31,9 @@ REST_S = 0.5
 class Control:
     """Handles requests, and ends each hold on time."""
 
-    def __init__(self) -> None:
-        self.tracer = Tracer("")
+    def __init__(self, names_file: str = "") -> None:
+        self._names = Names(names_file)
+        self.tracer = Tracer("", self._names.look_up)
         self._hold_ns = self._held_ns = 0
         self._freezes = False
         self._frozen: set[int] = set()
@@ -38,12 +41,15 @@ class Control:
 
     def answer(self, request: FailpointRequest) -> FailpointAnswer:
         self._asked_s = time.monotonic()
+        if self._names.read_new():
+            forget_programs()
+            self.tracer.add_functions()
         match request.do:
             case "attach":
                 self.leave()
                 if not self.tracer.is_idle:
                     raise OSError("a thread has not stopped since the last fault")
-                self.tracer, self._held_ns = Tracer(request.directory), 0
+                self.tracer, self._held_ns = Tracer(request.directory, self._names.look_up), 0
                 self.tracer.attach({pid for root in request.roots for pid in descendants(root)})
             case "learn":
                 self.tracer.learn()
@@ -62,6 +68,7 @@ class Control:
             traced=not tracer.is_idle,
             held_ns=self._held_ns,
             ago_ns=time.monotonic_ns() - tracer.reached_ns,
+            mangled=self._names.take_unreported(),
         )
 
     def step(self) -> None:
@@ -106,7 +113,7 @@ def _send(pids: set[int], number: int) -> None:
 
 def main() -> None:
     shell, folder = sys.argv[1:]
-    requests, control = Requests(folder), Control()
+    requests, control = Requests(folder), Control(folder + NAMES_SUFFIX)
     # A signal must not end this program while it is modifying a process. So block the signals, and check for them in
     # the loop.
     endings = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable
 
 from sunder.machine.failpoints.calls import ON_DESCRIPTOR, ON_PATH, match_any, may_name_call, name_call
-from sunder.machine.failpoints.functions import Process
+from sunder.machine.failpoints.functions import Code, Demangle, Process, read_program
 
 PEEKUSER, POKEUSER, CONT, DETACH, SYSCALL = 3, 6, 7, 17, 24
 GETEVENTMSG, GETSIGINFO, SEIZE, INTERRUPT, LISTEN, GET_SYSCALL_INFO = (
@@ -51,7 +51,7 @@ _AT = ctypes.addressof(_BUFFER)
 class Tracer:
     """Traces the threads from `attach` until `leave`. Keep calling `step` until `is_idle` is true."""
 
-    def __init__(self, directory: str) -> None:
+    def __init__(self, directory: str, demangle: Demangle) -> None:
         self.seen: dict[str, str] = {}
         """The failpoints that threads have passed, each with the `publisher` of its function (machine/failpoints/functions.py)."""
         self.reached = ""
@@ -59,7 +59,7 @@ class Tracer:
         self.reached_ns = 0
         self.held = 0
         """The thread that is held."""
-        self._directory = directory
+        self._directory, self._demangle = directory, demangle
         self._threads: dict[int, Process | None] = {}
         self._processes: dict[int, Process] = {}
         self._gone: set[int] = set()
@@ -112,6 +112,15 @@ class Tracer:
         """Holds the first thread that reaches one of these failpoints."""
         self._is_armed = match_any(patterns)
         self._watch(self._is_armed, follows_calls=any(map(may_name_call, patterns)))
+
+    def add_functions(self) -> None:
+        """Reads the programs again, and watches the functions that have got a name since."""
+        for pid, process in self._processes.items() if not (self._is_leaving or self.reached) else ():
+            with contextlib.suppress(OSError):  # the process has exited
+                code = Code(pid, read_program(pid, self._demangle))
+                process.code.close()
+                process.code = code
+                self._set_breakpoints(process)
 
     def _watch(self, breaks_at: Callable[[str], object], *, follows_calls: bool) -> None:
         if self._is_leaving or self.reached:
@@ -186,7 +195,7 @@ class Tracer:
     def _find_process(self, pid: int) -> Process | None:
         if pid not in self._processes:
             try:
-                process = self._processes[pid] = Process(pid)
+                process = self._processes[pid] = Process(pid, self._demangle)
             except OSError:
                 return None
             (self._restore if self._is_leaving else self._set_breakpoints)(process)
