@@ -1,6 +1,8 @@
 """Samples the metrics of every node at a fixed interval during a run."""
 
+import math
 from collections.abc import Callable
+from functools import lru_cache
 from pathlib import Path
 from sys import intern
 
@@ -18,6 +20,9 @@ ROUNDS_MAX = 1_000
 """The number of samples of each node in a long run."""
 LINE_BYTES_MAX = 64 << 20
 VALUES_MAX = 2_000_000
+CACHED_SERIES_MAX = 1 << 16
+
+_ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", '"': r"\""})
 
 
 class Sample(msgspec.Struct, frozen=True):
@@ -30,19 +35,51 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 def parse_metrics(page: bytes) -> dict[str, float]:
-    """Reads a page in Prometheus' text format. Ignores NaN values.
+    """Reads a page in Prometheus' text format. Ignores timestamps, NaN values and invalid lines.
 
     >>> parse_metrics(b'# TYPE a gauge\\na{b="c d"} 2\\ne NaN\\nf_total 1.5e3\\n')
     {'a{b="c d"}': 2.0, 'f_total': 1500.0}
     """
     values: dict[str, float] = {}
-    for line in page.decode().splitlines():
+    for line in page.decode(errors="replace").split("\n"):
+        # The parser gets no `# TYPE` lines, because it would add `_total` to the names of counters.
         if line and line[0] != "#":
-            series, _, text = line.rpartition(" ")
-            value = float(text)
-            if value == value:  # noqa: PLR0124 # only NaN differs from itself
+            # The parser is slow, and most lines differ from the last page only in their last word.
+            start, _, last = line.rpartition(" ")
+            try:
+                if "\t" not in last and (series := _name_series(start)):
+                    value = float(last)
+                else:
+                    series, value, _ = _parse_line(line)
+            except ValueError:
+                continue
+            if not math.isnan(value):
                 values[series] = value
     return values
+
+
+@lru_cache(CACHED_SERIES_MAX)
+def _name_series(text: str) -> str:
+    """Returns the name of a series if the text is only that, and otherwise ""."""
+    try:
+        series, _, has_timestamp = _parse_line(f"{text} 0")
+    except ValueError:
+        return ""
+    return "" if has_timestamp else series
+
+
+def _parse_line(line: str) -> tuple[str, float, bool]:
+    """Returns the series, its value, and whether the line has a timestamp. Raises ValueError if it has no sample."""
+    from prometheus_client.parser import text_string_to_metric_families
+
+    try:
+        (family,) = text_string_to_metric_families(line)
+        (sample,) = family.samples
+        value = float(sample.value)
+    except (IndexError, OverflowError) as problem:
+        raise ValueError(line) from problem
+    labels = ",".join(f'{name}="{text.translate(_ESCAPES)}"' for name, text in sample.labels.items())
+    return f"{sample.name}{{{labels}}}" if labels else sample.name, value, sample.timestamp is not None
 
 
 async def collect(world: RunningWorld, node: str, take: Callable[[Sample], None], planned_ns: int) -> None:

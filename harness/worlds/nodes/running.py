@@ -45,7 +45,7 @@ from sunder.harness.worlds.nodes.observer import observe
 from sunder.harness.worlds.nodes.process_watch import ProcessWatch
 from sunder.harness.worlds.nodes.program import BuildProgram, Program
 from sunder.harness.worlds.nodes.provider import Provider
-from sunder.harness.worlds.nodes.transport import NodeTransport
+from sunder.harness.worlds.nodes.transport import NodeTransport, read_page
 from sunder.history import alarms
 from sunder.history.cluster_state import ClusterState
 from sunder.history.concerns import CONCERN, Concern
@@ -383,8 +383,7 @@ class NodesWorld:
                 response = await transport.request(request, SCRAPE_NS)
             except (Refused, Silence):
                 return None
-        head, _, page = response.partition(b"\r\n\r\n")
-        return page if head.startswith(b"HTTP/1.1 200") else None
+        return read_page(response)
 
     async def measure(self, node: str) -> Usage:
         return await usage.measure(self._nodes[node])

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import closing
+from types import SimpleNamespace
 from typing import Any
 
 import httptools
@@ -70,6 +71,20 @@ class NodeTransport:
         except OSError as trouble:  # includes TimeoutError
             raise Refused(f"no connection to {host}:{port}: {trouble or 'timed out'}") from None
         return connection
+
+
+def read_page(response: bytes) -> bytes | None:
+    r"""Returns the body of a whole HTTP response, which may come in chunks. Returns None unless its status is 200.
+
+    >>> read_page(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nup\r\n2\r\n 1\r\n0\r\n\r\n")
+    b'up 1'
+    >>> read_page(b"HTTP/1.0 200 OK\r\n\r\nup 1"), read_page(b"HTTP/1.1 404 Not Found\r\n\r\n")
+    (b'up 1', None)
+    """
+    parts: list[bytes] = []
+    parser = httptools.HttpResponseParser(SimpleNamespace(on_body=parts.append))
+    parser.feed_data(response)
+    return b"".join(parts) if parser.get_status_code() == 200 else None
 
 
 class _Connection(asyncio.Protocol):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from pathlib import Path
 
 import pytest
@@ -47,3 +48,26 @@ def test_samples_can_be_read_back_and_an_incomplete_line_is_ignored(tmp_path: Pa
     writer.close()
     path.write_bytes(path.read_bytes() + b'{"time":7,"no')
     assert samples.read_samples(path) == taken
+
+
+@pytest.mark.parametrize(
+    ("page", "values"),
+    [
+        ('a{b="c"} 2 1700000000000\nd 3 1700000000000', {'a{b="c"}': 2, "d": 3}),
+        ('a{b="c d"}\t2\nd\t3\t1700000000000\ne 4\t1700000000000', {'a{b="c d"}': 2, "d": 3, "e": 4}),
+        ('  a{z="1", b="2",}   2  \r\n  # a remark\r\nd +Inf\r\n', {'a{z="1",b="2"}': 2, "d": math.inf}),
+        (r'a{b="\"} 1 \\ \n"} 2', {r'a{b="\"} 1 \\ \n"}': 2}),
+        ("# TYPE a counter\na 2\n# TYPE b_total counter\nb_total 3", {"a": 2, "b_total": 3}),
+        ('a_total 2 # {trace="x"} 7\n# EOF', {"a_total": 2}),
+        ("<html>\na{b= 1\na{,\na\na b\n \nd 3", {"d": 3}),
+    ],
+    ids=["timestamps", "tabs", "blanks", "escapes", "counters", "exemplar", "invalid lines"],
+)
+def test_a_page_is_read_as_prometheus_reads_it(page: str, values: dict[str, float]) -> None:
+    assert samples.parse_metrics(page.encode()) == values
+
+
+def test_the_slow_parser_reads_each_series_only_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert samples.parse_metrics(b'a{b="c"} 1\n') == {'a{b="c"}': 1}
+    monkeypatch.delattr("prometheus_client.parser.text_string_to_metric_families")
+    assert samples.parse_metrics(b'a{b="c"} 2\n') == {'a{b="c"}': 2}
