@@ -36,6 +36,10 @@ from sunder.history.op import OWN_SYSTEMS
 UNUSABLE = (subprocess.CalledProcessError, BuildFailed)
 """The errors of `Checkout.at`."""
 
+FOR_FETCHING = r"^(remote|url|http|credential|protocol)\.|^submodule\..+\.url$|^(core\.sshcommand|extensions\.partialclone)$"
+"""Matches the settings with which git reaches a repository's remotes."""
+ORIGIN = "remote.origin.url"
+
 FILE_CLOCK_LAG_S = 0.02
 """The kernel takes the times of files from a coarse clock, which lags by at most this much."""
 
@@ -163,7 +167,7 @@ class Checkout:
         self.copy = copy
         self.paths = repository.paths
         self.has_built, self.is_restored, self._built_tree = False, False, ""
-        self.git("clone", "--quiet", "--shared", "--no-checkout", str(repository.root), ".")
+        _share_repository(repository.root, copy)
 
     def git(self, *words: str, check: bool = True, text: str = "") -> str:
         return git(self.copy, *words, check=check, text=text)
@@ -282,8 +286,9 @@ class Checkout:
         # Unlike `diff`, `diff-tree` ignores the user's settings, such as colours and external tools.
         parent = f"{commit}~1"
         change = self.git("diff-tree", "-p", "--binary", "--full-index", commit, parent, "--", *self.paths)
-        # Git expects an empty line after the change of a binary file.
-        self.git("apply", "--3way", "--allow-empty", "--whitespace=nowarn", "-", text=f"{change}\n\n")
+        if change:
+            # Git expects an empty line after the change of a binary file.
+            self.git("apply", "--3way", "--whitespace=nowarn", "-", text=f"{change}\n\n")
 
     def changes_only_checks(self, commit: str) -> bool:
         """Whether the commit changes how the database is tested, but neither its code nor how its nodes start."""
@@ -315,6 +320,55 @@ class Checkout:
         forge = forge_of(git(self.repository.root, "remote", "get-url", "origin", check=False))
         url = forge and f"{forge}/commit/{number}"
         return Commit(id=number, author=author, date=date, subject=subject, url=url)
+
+
+def _share_repository(root: Path, copy: Path) -> None:
+    """Creates a repository with the objects, the refs and the remotes of another one, and checks out nothing.
+
+    After `git clone`, the remote would be `root`. That lacks the files which a partial clone has not fetched yet, and
+    relative URLs of submodules would lead to its neighbours.
+    """
+    object_format, common = git(root, "rev-parse", "--show-object-format", "--git-common-dir").split("\n", 1)
+    original, own = root / common, copy / ".git"
+    git(copy, "-c", "init.defaultBranch=sunder-copy", "init", "--quiet", f"--object-format={object_format}")
+    (own / "objects/info/alternates").write_bytes(bytes(original.resolve() / "objects") + b"\n")
+    if (original / "shallow").exists():
+        shutil.copy(original / "shallow", own)
+    with (own / "config").open(
+        "a", errors="surrogateescape"
+    ) as config:  # arguments would show tokens in `ps`
+        config.writelines(_format_setting(*each) for each in _list_remote_settings(root))
+    wanted = "--format=create %(refname) %(objectname)", "refs/heads", "refs/remotes", "refs/tags"
+    if refs := git(root, "for-each-ref", *wanted):
+        git(copy, "update-ref", "--stdin", text=f"{refs}\n")
+    if head := git(root, "rev-parse", "--quiet", "--verify", "HEAD", check=False):
+        git(copy, "update-ref", "--no-deref", "HEAD", head)
+
+
+def _list_remote_settings(root: Path) -> list[tuple[str, str]]:
+    """Returns the repository's own settings for fetching. They always name an `origin`."""
+    listed = git(root, "config", "--local", "--includes", "-z", "--get-regexp", FOR_FETCHING, check=False)
+    settings: list[tuple[str, str]] = []
+    for key, has_value, value in (each.partition("\n") for each in listed.split("\0") if each):
+        is_relative = key.startswith("remote.") and key.endswith(".url") and value.startswith(".")
+        settings.append(
+            (key, os.path.normpath(root / value) if is_relative else value if has_value else "true")
+        )
+    urls = {key: value for key, value in settings if re.fullmatch(r"remote\..+\.url", key)}
+    if ORIGIN not in urls:  # git resolves relative URLs against the only remote, or else against the checkout
+        settings.append((ORIGIN, next(iter(urls.values()), str(root))))
+    return settings
+
+
+def _format_setting(key: str, value: str) -> str:
+    """Returns the lines of git's configuration file for one setting."""
+
+    def quote(text: str) -> str:
+        return '"' + re.sub(r'["\\]', r"\\\g<0>", text).replace("\n", "\\n") + '"'
+
+    section, *middle, name = key.split(".")
+    header = f"{section} {quote('.'.join(middle))}" if middle else section
+    return f"[{header}]\n\t{name} = {quote(value)}\n"
 
 
 @contextmanager
