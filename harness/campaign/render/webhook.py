@@ -16,6 +16,11 @@ RETRIES = 2
 TIMEOUT_SECONDS = 4.0
 PAUSE_SECONDS = 1.0
 
+# How the hosts of some chat services end.
+GOOGLE_CHAT = (".chat.googleapis.com",)
+TEAMS_CONNECTORS = (".webhook.office.com",)
+TEAMS_WORKFLOWS = (".logic.azure.com", ".api.powerplatform.com", ".powerautomate.com", ".flow.microsoft.com")
+
 
 def address(text: object) -> str:
     """Checks a webhook's URL. Raises UsageError if it is not valid.
@@ -38,7 +43,31 @@ def host(url: str) -> str:
     return urllib.parse.urlsplit(url).hostname or "the webhook"
 
 
-def post(url: str, body: dict[str, Any]) -> str | None:
+def adapt(summary: dict[str, Any], hostname: str) -> dict[str, Any]:
+    """Returns the body that this host accepts. Most hosts get the whole summary."""
+    is_at = f".{hostname}".endswith
+    if is_at(GOOGLE_CHAT):  # it refuses unknown fields
+        return {"text": summary["text"]}
+    if is_at(TEAMS_CONNECTORS):  # it refuses more than 28 KB
+        return _wrap_in_card(summary["text"])
+    if is_at(TEAMS_WORKFLOWS):  # the usual workflow posts the card, but a user's own may read the summary
+        return summary | _wrap_in_card(summary["text"])
+    return summary
+
+
+def _wrap_in_card(text: str) -> dict[str, Any]:
+    """Returns a message for Microsoft Teams, with one Adaptive Card."""
+    card = {
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": [{"type": "TextBlock", "text": text, "wrap": True}],
+    }
+    attachment = {"contentType": "application/vnd.microsoft.card.adaptive", "content": card}
+    return {"type": "message", "attachments": [attachment]}
+
+
+def post(url: str, summary: dict[str, Any]) -> str | None:
     """Posts JSON, and tries again after temporary errors. Returns None on success, else the reason for the failure."""
     import requests
     from requests.adapters import HTTPAdapter
@@ -53,7 +82,7 @@ def post(url: str, body: dict[str, Any]) -> str | None:
         raise_on_status=False,
         respect_retry_after_header=False,
     )
-    content = masking.mask(msgspec.json.encode(body))
+    content = masking.mask(msgspec.json.encode(adapt(summary, host(url))))
     with requests.Session() as session:
         session.headers.update({"Content-Type": "application/json", "User-Agent": "sunder"})
         session.mount(url, HTTPAdapter(max_retries=retry))
