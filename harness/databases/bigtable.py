@@ -52,8 +52,8 @@ class Client(sunder.Client):
 
     def read(self, key):
         answers = self.ask("read_rows", rows={"row_keys": [key.encode()]})
-        cells = [json.loads(cell.value) for answer in answers for cell in answer.chunks]
-        return cells[0] if cells else None
+        cells = join_cells(chunk for answer in answers for chunk in answer.chunks)
+        return json.loads(cells[0]) if cells else None
 
     def write(self, key, value):
         self.ask("mutate_row", row_key=key.encode(), mutations=replacing(value))
@@ -80,6 +80,24 @@ class Client(sunder.Client):
         request["table_name"] = f"{self.instance}/tables/{TABLE}"
         # The driver must not repeat a request, because a repeated write might happen twice.
         return getattr(self.db, method)(request=request, retry=None, timeout=self.timeout_seconds)
+
+
+def join_cells(chunks):
+    """Returns the values of a row's cells. The server may split a cell into chunks, and may begin the row again."""
+    row, cells, parts = [], [], []
+    for chunk in chunks:
+        if chunk.reset_row:
+            cells, parts = [], []
+            continue
+        parts.append(chunk.value)
+        if not chunk.value_size:  # only the last chunk of a cell has no size
+            cells.append(b"".join(parts))
+            parts = []
+        if chunk.commit_row:
+            row, cells = cells, []
+    if cells or parts:
+        raise ConnectionError("the answer ended in the middle of a row")
+    return row
 
 
 def encode_value(value):
