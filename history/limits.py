@@ -76,7 +76,13 @@ def read_limited(path: Path, bytes_max: int = HISTORY_BYTES_MAX) -> bytes:
         # Read everything at once, because this avoids a copy. Ask for one byte more than expected, to notice the end
         # of the file.
         expected = os.fstat(file.fileno()).st_size
-        return unpack_body(read_bounded(file, bytes_max, min(expected, bytes_max) + 1), bytes_max)
+        if expected > bytes_max:  # reading it might exceed the memory limit first
+            raise _too_large(bytes_max)
+        return unpack_body(read_bounded(file, bytes_max, expected + 1), bytes_max)
+
+
+def _too_large(bytes_max: int) -> Malformed:
+    return Malformed(f"the file has more than {size(bytes_max)}, which is the limit; split it into parts")
 
 
 def unreadable(problem: OSError | ValueError) -> Malformed:
@@ -127,9 +133,7 @@ def read_bounded(stream: BinaryIO, bytes_max: int, chunk_bytes: int = CHUNK_BYTE
     while chunk := stream.read(max(chunk_bytes, CHUNK_BYTES)):
         left -= len(chunk)
         if left < 0:
-            raise Malformed(
-                f"the file has more than {size(bytes_max)}, which is the limit; split it into parts"
-            )
+            raise _too_large(bytes_max)
         chunks.append(chunk)
     return b"".join(chunks)
 

@@ -69,8 +69,13 @@ def _is_archive(path: Path) -> bool:
     with suppress(OSError, EOFError, zlib.error, lzma.LZMAError):  # treat a damaged file as an ordinary file
         if limits.head(path, 4) == b"PK\3\4":  # `is_zipfile` does not recognise capsules that were cut off
             return True
-        return tarfile.is_tarfile(path) or zipfile.is_zipfile(path)
+        return _is_tar(path) or zipfile.is_zipfile(path)
     return False
+
+
+def _is_tar(path: Path) -> bool:
+    # tarfile would take a file of zeros for the old format of lzma, and search all of it for an entry.
+    return any(limits.head(path, tarfile.BLOCKSIZE)) and tarfile.is_tarfile(path)
 
 
 def _harmless(path: Path) -> Iterator[tuple[str, IO[bytes]]]:
@@ -91,7 +96,7 @@ def _harmless(path: Path) -> Iterator[tuple[str, IO[bytes]]]:
 
 def _files(path: Path) -> Iterator[tuple[str, int, IO[bytes]]]:
     """Yields the name, the size and the content of each file in an archive."""
-    if not tarfile.is_tarfile(path):
+    if not _is_tar(path):
         with zipfile.ZipFile(path) as archive:
             for entry in archive.infolist():
                 if not entry.is_dir():

@@ -7,6 +7,7 @@ import resource
 from pathlib import Path
 
 import pytest
+from commands import python
 
 from sunder.history import limits
 from sunder.history.history import Malformed
@@ -59,3 +60,15 @@ def test_text_from_a_file_cannot_control_the_terminal() -> None:
     assert limits.printable("a\x1b[2Jb\x07\u202e\u009b") == r"a\x1b[2Jb\x07\u202e\x9b"
     assert limits.printable("a\tb\r\n", keep="\n") == "a b \n"
     assert limits.printable("käse 漢字") == "käse 漢字"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", [b"{:type :invoke, :f :read, :process 0}\n", b""], ids=["EDN", "zeros"])
+def test_a_file_above_the_size_limit_gets_no_advice_to_raise_the_memory_limit(
+    tmp_path: Path, start: bytes
+) -> None:
+    with (tmp_path / "large.edn").open("wb") as file:
+        file.write(start)
+        file.truncate(5 << 30)
+    done = python("-m", "sunder", "check", "large.edn", "--memory", "1GB", at=tmp_path, COLUMNS="500")
+    assert "more than 4 GiB, which is the limit" in done.stdout + done.stderr
