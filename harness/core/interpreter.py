@@ -445,6 +445,8 @@ class Interpreter:
             try:
                 done = await worker.perform()
             except asyncio.CancelledError as raised:
+                if (task := asyncio.current_task()) is not None and task.cancelling():
+                    raise  # the run was interrupted, or has abandoned the operation
                 done = worker.spoil(op, f"the client cancelled itself during {op.f!r}", raised)
             if worker.op is op:  # otherwise, the operation was abandoned
                 self._finish(thread, done)

@@ -87,7 +87,7 @@ def save_interrupted(recording: Recording, stop: KeyboardInterrupt | None = None
     except Exception:
         screen.note(f"the history so far could not be judged; it is in {folder}")
         return None
-    if decision.verdict is not Valid.INVALID:
+    if decision.verdict not in (Valid.INVALID, Valid.HARNESS_ERROR):
         message = f"Interrupted after {plural.count(len(history), 'event')}; no anomaly so far"
         decision = replace(decision, verdict=Valid.UNKNOWN, message=message)
     result = build_result(decision, history, path=str(folder))

@@ -293,6 +293,11 @@ class NodesWorld:
             self._collection = replace(self._collection, stops_nodes=False)
 
     async def _stop(self, is_interrupted: bool) -> None:
+        if (
+            is_interrupted
+        ):  # otherwise, clients would record the end of their machines as an error of the harness
+            for task in self._tasks:
+                task.cancel()
         self._injector.close()
         await self.provider.settle()
         if self._started_ns is not None:

@@ -445,6 +445,20 @@ def test_a_client_that_cancels_itself_is_reported() -> None:
     assert text.endswith("the client cancelled itself during 'put'")
 
 
+def test_an_operation_that_an_interrupt_cancels_is_no_error_of_the_harness() -> None:
+    async def interrupted(scene: Scene, op: Op, recorder: Recorder) -> Op:
+        task = asyncio.current_task()
+        assert task is not None
+        asyncio.get_running_loop().call_soon(task.cancel)
+        await scene.world.sleep(SECOND)
+        return op.complete_as("ok")
+
+    history = Scene(interrupted, concurrency=1).run(count(most=1))
+    assert [each.complete.error for each in history.operations if each.complete] == [
+        "abandoned, because it did not complete within 30 s"
+    ]
+
+
 def test_a_client_that_cannot_prepare_or_open_is_reported() -> None:
     def refuse(op: Op) -> Any:
         if op.value == 0:

@@ -76,6 +76,25 @@ def test_the_previous_signal_handlers_are_restored_after_a_run() -> None:
             signal.signal(number, handler)
 
 
+def test_after_an_interrupt_no_task_sees_its_machine_go_away() -> None:
+    class Watched(Nowhere):
+        async def collect(self, node: str) -> None:
+            for _ in range(3):
+                await asyncio.sleep(0)
+            was_cancelled.append(clients[0].cancelled())
+
+    async def main() -> None:
+        clients.append(world.spawn(asyncio.sleep(600), name="client"))
+        signal.raise_signal(signal.SIGINT)
+        await asyncio.sleep(600)
+
+    clients, was_cancelled = list[asyncio.Task[None]](), list[bool]()
+    world = NodesWorld(("n1",), cast("Any", None), cast("Any", Watched()), seed=1)
+    with pytest.raises(KeyboardInterrupt):
+        world.run(main())
+    assert was_cancelled == [True]
+
+
 class FakeNode:
     """A node that only says what the test has set."""
 
