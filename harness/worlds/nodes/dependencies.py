@@ -46,7 +46,8 @@ def requirements(packages: Collection[str] = REQUIRED, extra: str = "") -> list[
 
     The requirements contain the versions that sunder declares.
     """
-    declared = [re.split(r"\s*;\s*", line) for line in metadata.requires("sunder-db") or ()]
+    # Build backends differ in the quotes of markers.
+    declared = [re.split(r"\s*;\s*", line.replace("'", '"')) for line in metadata.requires("sunder-db") or ()]
     chosen = [line for line, *marker in declared if not marker and re.split(r"[^\w.-]", line)[0] in packages]
     assert len(chosen) == len(packages), (chosen, packages)
     return sorted([*chosen, *(line for line, *marker in declared if marker == [f'extra == "{extra}"'])])

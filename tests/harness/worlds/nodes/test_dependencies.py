@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from sunder.harness.worlds.nodes.dependencies import fetch
+from sunder.harness.worlds.nodes.dependencies import fetch, requirements
 
 
 def wheel(folder: Path, name: str, requirement: str = "") -> None:
@@ -18,6 +18,14 @@ def wheel(folder: Path, name: str, requirement: str = "") -> None:
         file.writestr(f"{described}/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: 1\n{needed}")
         file.writestr(f"{described}/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
         file.writestr(f"{described}/RECORD", "")
+
+
+def test_the_requirements_of_an_extra_are_included() -> None:
+    assert [each.partition("<")[0] for each in requirements(["click"], "etcd")] == [
+        "click",
+        "grpcio",
+        "protobuf",
+    ]
 
 
 @pytest.mark.nightly
