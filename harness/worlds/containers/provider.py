@@ -197,26 +197,13 @@ class Containers(Provider):
 
         If another run has just taken a subnet, tries the next one. Waits for a `fixed` subnet instead.
         """
-        for subnet in self._await_subnet(fixed) if fixed else free_subnets():
-            pools = [docker.types.IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]
-            try:
-                self._clients[0].api.create_network(
-                    self._network(network),
-                    driver="bridge",
-                    ipam=docker.types.IPAMConfig(pool_configs=pools),
-                    labels=self.label(),
-                    options={"com.docker.network.bridge.name": f"sunder-{self.run_id[:7]}{number or ''}"},
-                    internal=self._isolated,
-                )
-            except docker.errors.APIError as trouble:
-                if "overlap" in str(trouble).lower() or "conflict" in str(trouble).lower():
-                    continue
-                raise DockerProblem(
-                    f"The engine could not create a network: {trouble.explanation}"
-                ) from trouble
-            return subnet
-        raise DockerProblem(
-            "No /24 network is free for the nodes: run `sunder reap` or `docker network prune`."
+        return create_network(
+            self._clients[0],
+            self._network(network),
+            self._await_subnet(fixed) if fixed else free_subnets(),
+            labels=self.label(),
+            options={"com.docker.network.bridge.name": f"sunder-{self.run_id[:7]}{number or ''}"},
+            internal=self._isolated,
         )
 
     def _await_subnet(self, subnet: IPv4Network) -> Iterator[IPv4Network]:
@@ -285,6 +272,25 @@ class Containers(Provider):
             networking_config={network: endpoint},
             **{"log_config": docker.types.LogConfig(type="json-file"), **options},
         ).id
+
+
+def create_network(client: Engine, name: str, subnets: Iterable[IPv4Network], **options: Any) -> IPv4Network:
+    """Creates a bridge network with the first subnet that the engine accepts, and returns this subnet.
+
+    Its first address is the gateway. `options` are for `create_network` of the SDK. Raises DockerProblem if this fails.
+    """
+    for subnet in subnets:
+        pools = [docker.types.IPAMPool(subnet=str(subnet), gateway=str(subnet[1]))]
+        try:
+            client.api.create_network(
+                name, driver="bridge", ipam=docker.types.IPAMConfig(pool_configs=pools), **options
+            )
+        except docker.errors.APIError as trouble:
+            if "overlap" in str(trouble).lower() or "conflict" in str(trouble).lower():
+                continue
+            raise DockerProblem(f"The engine could not create a network: {trouble.explanation}") from trouble
+        return subnet
+    raise DockerProblem("No /24 network is free for the nodes: run `sunder reap` or `docker network prune`.")
 
 
 AREAS = ("10.213.0.0/16", "172.31.0.0/16", "192.168.0.0/16")
