@@ -21,6 +21,8 @@ MANAGEMENT = " ".join(
 )
 """The options with which Cassandra accepts the commands of `nodetool`."""
 
+SECURITY_MANAGER = "-Djava.security.manager=allow"
+"""Lets Cassandra install its security manager, which Java 18 and later refuse by default."""
 
 SERIAL_ONLY = "only lightweight transactions"
 """The comment of the table if a workload needs them for all operations. Clients learn it from there."""
@@ -59,7 +61,7 @@ class CassandraMembership(sunder.Membership):
 
 
 class Cassandra(sunder.Database):
-    # Cassandra 5.0 does not start with a newer Java.
+    # Cassandra 5.0 supports no newer Java. Debian 13 has only Java 21, with which it needs SECURITY_MANAGER.
     packages = ("org.apache.cassandra:cassandra-all:5.0.9", "openjdk-17-jre-headless")
     port = 9042
     tolerance = sunder.Tolerance(
@@ -103,7 +105,7 @@ class Cassandra(sunder.Database):
         # sunder restarts an exited program only if this method returns a dict.
         first = f"/dev/tcp/{nodes[0].address}/7000"
         wait = f"[ -e {self.data}/data ] || until (: <{first}) 2>/dev/null; do sleep 0.2; done; "
-        return {"Cassandra": f"{wait if node != nodes[0] else ''}java {options} {server}"}
+        return {"Cassandra": f"{wait if node != nodes[0] else ''}java {SECURITY_MANAGER} {options} {server}"}
 
     def files(self, node, nodes):
         token = nodes.index(node) * 2**64 // len(nodes) - 2**63

@@ -160,6 +160,14 @@ def _advise(trouble: Exception) -> str:
     return "install one (sudo apt-get install docker.io), and start it (sudo systemctl start docker, or dockerd as root)"
 
 
+def refuse_podman(client: Engine) -> None:
+    """Raises NoEngine if Podman answers in place of Docker."""
+    if any(part["Name"] == "Podman Engine" for part in client.version().get("Components", ())):
+        raise NoEngine(
+            "Podman is not supported: choose a Docker engine with `docker context use` or DOCKER_HOST."
+        )
+
+
 @contextmanager
 def open_engine(answer_s: float = ANSWER_S) -> Generator[Engine]:
     """Connects to the engine, and disconnects at the end. Raises DockerProblem if an answer takes too long."""

@@ -1,8 +1,7 @@
 """Builds the image for nodes: Debian, and the Python packages that the store needs.
 
-Usually, no image has to be pulled, because the base is a local image, or mmdebstrap creates it from this system's apt
-sources. The Python packages are downloaded before the build, with this system's pip settings. So the build itself needs
-no network.
+The base is a minimal Debian with BASE_PACKAGES. It is made from PULLED_BASE, or by mmdebstrap from this system's apt
+sources, which needs no registry. The Python packages are downloaded before the build, with this system's pip settings.
 
 The image does not contain the store's code. The code is mounted at run time, so planted bugs and other versions can
 use the same image.
@@ -12,6 +11,7 @@ import hashlib
 import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -33,6 +33,7 @@ from sunder.harness.worlds.containers.engine import (
     Engine,
     new_run,
     open_engine,
+    refuse_podman,
     run_once,
 )
 from sunder.harness.worlds.nodes.dependencies import REQUIRED, fetch, requirements
@@ -43,7 +44,8 @@ IMAGE = "sunder-node"
 SYSTEM_IMAGE = "sunder-system"
 """The name of all images that contain the packages of a system. Each set of packages has its own tag."""
 BASE = "sunder-base"
-PULLED_BASE = "python:3-slim"
+PULLED_BASE = "debian:13-slim"
+"""Its release fixes the versions of Python and of the databases. `.ci/machine` builds a stand-in for tests."""
 
 DRIVERS = "/opt/sunder/drivers"
 """The folder with the packages that `with_python_packages` adds."""
@@ -72,10 +74,11 @@ def build_node_image(base: str | None = None, progress: Progress = lambda _line:
 
     `base` is the name of a local image. Raises UsageError if it does not exist.
 
-    By default, the base is the local copy of python:3-slim. If there is none, mmdebstrap creates a Debian base, which needs
-    root, but only once. If that is impossible, python:3-slim is pulled.
+    By default, the base is made from the local copy of PULLED_BASE. If there is none, mmdebstrap creates it, which needs
+    root, but only once. If that is impossible, PULLED_BASE is pulled.
     """
     with open_engine(BUILD_S) as client:
+        refuse_podman(client)
         chosen = _base(client, base, progress)
         tag = f"{IMAGE}:{_hash(client.images.get(chosen).id, version())}"
         if not _exists(client, tag):
@@ -96,7 +99,8 @@ def build_node_image(base: str | None = None, progress: Progress = lambda _line:
 
 
 def current(client: Engine) -> str:
-    """Returns the tag of the latest node image. Raises NoImage if this version of sunder has not built one."""
+    """Returns the tag of the latest node image. Raises NoImage if this version of sunder has not built one, and NoEngine for Podman."""
+    refuse_podman(client)
     # Ignore the images of other versions of sunder, which may use the same engine.
     images: list[Any] = client.images.list(IMAGE, filters={"label": f"{VERSION_LABEL}={version()}"})
     if not images:
@@ -177,8 +181,10 @@ def fetch_jars(artifacts: Iterable[str], folder: Path) -> None:
 def _base(client: Engine, base: str | None, progress: Progress) -> str:
     if base is not None and not _exists(client, base):
         raise UsageError(f"there is no local image {base}: load it first (docker load, docker pull)")
-    if base is not None or _exists(client, PULLED_BASE):
-        return base or PULLED_BASE
+    if base is not None:
+        return base
+    if _exists(client, PULLED_BASE):
+        return _complete_pulled_base(client, progress)
     if os.geteuid() == 0 and shutil.which("mmdebstrap") is not None:
         return _bootstrap(client, progress)
     if made_by_root := client.images.list(f"{BASE}:*-{_base_version()}"):
@@ -191,7 +197,16 @@ def _base(client: Engine, base: str | None, progress: Progress) -> str:
             f"{PULLED_BASE} could not be pulled: run `apt-get install mmdebstrap` and `sunder image` as root, or name a "
             "local image with --base IMAGE."
         ) from trouble
-    return PULLED_BASE
+    return _complete_pulled_base(client, progress)
+
+
+def _complete_pulled_base(client: Engine, progress: Progress) -> str:
+    """Adds BASE_PACKAGES to the local copy of PULLED_BASE, and returns the tag of the new image."""
+    tag = f"{BASE}:{_hash(client.images.get(PULLED_BASE).id)}-{_base_version()}"
+    if not _exists(client, tag):
+        progress(f"installing {', '.join(BASE_PACKAGES)} in {PULLED_BASE} (only once)")
+        _build_image(client, tag, f"FROM {PULLED_BASE}\nRUN {_installing(BASE_PACKAGES)}", {})
+    return tag
 
 
 def _base_version() -> str:
@@ -250,16 +265,24 @@ def python_of(client: Engine, base: str) -> str:
     return printed.strip()
 
 
-def _installing(packages: Iterable[str]) -> str:
+def _installing(packages: Sequence[str]) -> str:
     """Returns the shell commands that install Debian packages.
 
     The file policy-rc.d keeps apt-get from starting servers. The commands create /usr/share/man/man1, because Java
-    packages cannot be installed without this folder.
+    packages cannot be installed without this folder. Each Debian has only a few releases of Java, so its default release
+    replaces one that it lacks.
     """
+    quietly = "DEBIAN_FRONTEND=noninteractive apt-get -qq {} -y --no-install-recommends {} >/dev/null".format
+    java = [
+        quietly("satisfy", f"'{each} | {re.sub(r'openjdk-[0-9]+', 'default', each)}'")
+        for each in packages
+        if JRE.fullmatch(each)
+    ]
+    others = quietly("install", " ".join(each for each in packages if not JRE.fullmatch(each)))
     return (
         "printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d && "
-        "mkdir -p /usr/share/man/man1 && apt-get -qq update && DEBIAN_FRONTEND=noninteractive "
-        f"apt-get -qq install -y --no-install-recommends {' '.join(packages)} >/dev/null && rm -rf /var/lib/apt/lists/*"
+        "mkdir -p /usr/share/man/man1 && apt-get -qq update && "
+        f"{' && '.join([*java, others])} && rm -rf /var/lib/apt/lists/*"
     )
 
 

@@ -47,7 +47,10 @@ JARS = "/opt/jars"
 """The folder of the jars that the program needs, in sunder's own containers."""
 
 JRE = re.compile(r"openjdk-(\d+)-j(?:re|dk)(?:-headless)?")
-"""Matches a Debian package with one release of Java. If a database names it, `java` on its nodes is that release."""
+"""Matches a Debian package with one release of Java. If a database names it, `java` on its nodes is that release.
+
+If the Debian of the node image lacks that release, containers get its default one.
+"""
 
 Ready = Callable[[str, int], Awaitable[str]]
 """A function that gets a node's address and port. It returns the reason why the node cannot serve clients yet, or "" if

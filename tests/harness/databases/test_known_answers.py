@@ -13,6 +13,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
 from sunder.harness.judging.result import Result
+from sunder.harness.worlds.nodes.programs import JAVA
 from sunder.timeline.steps import evidence
 
 # Some drivers use deprecated functions, or leave connections open.
@@ -109,6 +110,13 @@ def test_short_periods_and_repairs_bring_no_deleted_value_of_cassandra_back() ->
     options = {"gc_grace_seconds": 10, "max_hint_window_seconds": 2, "segment_mb": 1, "flush_ms": 1000}
     load = {"workload": "deletes", "time": "62s", "rate": 15, "keys": 60}
     ended = run("cassandra", load | {"faults": [*faults, hit("partition", "n3", 14, 22)], "options": options})
+    assert ended.verdict is Valid.VALID, ended.message
+
+
+def test_cassandra_starts_if_java_refuses_security_managers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Java 21 does so by default, and Debian 13 has no older one."""
+    monkeypatch.setitem(JAVA, "JAVA_TOOL_OPTIONS", "-Djava.security.manager=disallow")
+    ended = run("cassandra", {"nodes": 1, "nemesis": "none", "time": "3s", "rate": 10})
     assert ended.verdict is Valid.VALID, ended.message
 
 
