@@ -25,6 +25,7 @@ def forking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ShellNode:
     monkeypatch.setattr(nodes, "LOG", str(tmp_path / "log"))
     monkeypatch.setattr(nodes, "FOLDER", str(tmp_path))
     monkeypatch.setattr(nodes, "EXIT", str(tmp_path / "exit"))
+    monkeypatch.setattr(nodes, "ASSERTIONS", str(tmp_path / "assertions"))
     script = f"sleep 600 & echo $! >{tmp_path}/part; mv {tmp_path}/part {tmp_path}/child; wait"
     return ShellNode(
         "a", "127.0.0.1", LocalShell(), Program(command=f"bash -c '{script}'", port=1, ready=_ready)
