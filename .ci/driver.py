@@ -108,7 +108,7 @@ def run_parts(parts: Sequence[Part], folder: Path, *, in_lanes: bool) -> list[Re
     with ExitStack() as stack:
         lanes = {lane: stack.enter_context(ThreadPoolExecutor(1)) for lane in {part.lane for part in parts}}
         started = [
-            lanes[part.lane].submit(run_part, part, folder, "" if part.has_containers else GIVE_WAY)
+            lanes[part.lane].submit(run_part, part, folder, "" if part.has_real_nodes else GIVE_WAY)
             for part in parts
         ]
         return [installed, *(each.result() for each in started)]

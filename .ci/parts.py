@@ -57,9 +57,14 @@ class Part:
         return "engine" in self.needs.split()
 
     @property
+    def has_real_nodes(self) -> bool:
+        """Whether the part has containers, in this machine's engine or in those of `.ci/machine`."""
+        return self.has_containers or "machine" in self.needs.split()
+
+    @property
     def lane(self) -> str:
         """The parts of one lane run one after the other."""
-        return "containers" if self.has_containers else "one core" if self.leaves_cpu_idle else "all cores"
+        return "containers" if self.has_real_nodes else "one core" if self.leaves_cpu_idle else "all cores"
 
 
 def benchmarks(*words: str) -> tuple[str, ...]:
@@ -104,6 +109,13 @@ NIGHT = (
         "fooling",
         "an attempt to fool sunder with each defect that lockstep can have",
         Suite("nightly", "tests/fooling", "--dist worksteal"),
+    ),
+    Part(
+        "machines",
+        "an ordinary user with newer engines, and with the lowest and newest dependencies",
+        Suite("nightly", "tests/machines", "-n 0 -rP"),
+        "machine",
+        minutes_max=90,
     ),
     Part(
         "simulation",

@@ -1,0 +1,83 @@
+"""The commands for containers work for an ordinary user: with uv, a current Docker, rootless Docker, and Debian 13."""
+
+import pytest
+from other_machine import Shell
+
+from sunder.harness.common import exits
+from sunder.harness.worlds.containers.image import PULLED_BASE
+
+pytestmark = pytest.mark.nightly
+
+INSIDE = "the controller runs inside the engine"
+
+
+@pytest.fixture(scope="module")
+def installed(user: Shell) -> Shell:
+    return user.with_sunder("3.14", "-r pyproject.toml --extra etcd").after("export COLUMNS=300")
+
+
+@pytest.fixture(scope="module", params=["default", "rootless"])
+def context(installed: Shell, request: pytest.FixtureRequest) -> str:
+    """Chooses an engine, as users do, and builds the node image there. The other engines keep running."""
+    installed(f"docker context use {request.param} && docker image inspect {PULLED_BASE} && sunder image")
+    return request.param
+
+
+@pytest.fixture
+def shell(installed: Shell, context: str) -> Shell:
+    """A shell in a new folder."""
+    return installed.after(f"cd {installed('mktemp -d -p ~').strip()}")
+
+
+def test_the_machine_is_what_the_docs_say(shell: Shell, context: str) -> None:
+    assert shell("id -u") != "0\n"
+    engine = shell("docker info")
+    assert ("rootless" if context == "rootless" else "io.containerd.snapshotter") in engine
+    assert shell("docker run --rm --entrypoint cat sunder-node /etc/debian_version").startswith("13.")
+
+
+def test_the_doctor_finds_every_fault_and_the_route(shell: Shell, context: str) -> None:
+    printed = shell("sunder doctor --world docker")
+    assert "\nno " not in printed
+    # The default networks of both engines have the same address, but only root's engine is reachable.
+    assert (INSIDE in printed) == (context == "rootless")
+
+
+def test_a_database_of_the_user_passes_under_faults(shell: Shell) -> None:
+    shell("mkdir examples && cp -r ~/sunder/store . && cp -r ~/sunder/examples/dynamo-as-yours examples")
+    example = shell.after("cd examples/dynamo-as-yours")
+    example("sunder try --world docker")
+    example("sunder run --world docker --nemesis partition,kill,clock,power --time 30s --seed 1")
+    assert example("find . ! -user user") == ""
+    assert example("docker ps --all --quiet && docker network ls --quiet --filter name=sunder") == ""
+
+
+def test_a_shipped_database_passes(shell: Shell) -> None:
+    shell("sunder run --system etcd --nodes 3 --nemesis none --time 5s --rate 50 --seed 1")
+
+
+def test_a_campaign_on_a_compose_project_finds_its_bug(shell: Shell) -> None:
+    shell("cp -r ~/sunder/examples/lost-update/. . && echo runs >.dockerignore")
+    shell(
+        "sed -i '/^defaults:/d' sunder.yaml\n"
+        "echo 'defaults: {world: docker, nemesis: none, time: 3s, keys: 1, rate: 300}' >>sunder.yaml\n"
+        "echo 'nightly: {seeds: 1, shrink: false, workers: 1, self_test: 0, again: 0}' >>sunder.yaml"
+    )
+    assert "Counter too low" in shell("PYTHON=sunder-node sunder campaign", exits.INVALID)
+
+
+def test_a_java_that_debian_13_lacks_is_replaced(installed: Shell) -> None:
+    program = (
+        "from sunder.harness.worlds.containers import engine, image\n"
+        "print(image.with_packages(engine.engine(), ['openjdk-17-jre-headless']))"
+    )
+    shell = installed.after("export DOCKER_CONTEXT=default")
+    shell("sunder image")
+    tag = shell(f'python -c "{program}"').strip()
+    assert 'version "21.' in shell(f"docker run --rm --entrypoint java {tag} -version")
+
+
+@pytest.mark.parametrize("command", ["doctor --world docker", "image", "run --world docker"])
+def test_podman_is_refused(installed: Shell, command: str) -> None:
+    printed = installed(f"DOCKER_CONTEXT=podman sunder {command}", exits.HARNESS_ERROR)
+    assert "Podman is not supported" in printed
