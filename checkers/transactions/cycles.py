@@ -108,7 +108,7 @@ class Search:
     def find_fractured_read(self) -> Cycle | None:
         """Returns a cycle of two transactions, where one saw only some of the other's writes."""
         for a, b in self._all("rw"):
-            if a in self._next(b, ("wr",)):
+            if any(each.kind == "wr" for each in self._edges.get(b, {}).get(a, ())):
                 return self._cycle("fractured-read", [a, b], [("rw",), ("wr",)])
         return None
 

@@ -32,6 +32,9 @@ from sunder.history.history import NEVER
 
 Kind = Literal["ww", "wr", "rw", "process", "partition", "realtime"]
 
+READERS_MAX, SUCCESSORS_MAX = 30, 2
+"""If a version has more readers than this, a quick inference connects them to only so many of its successors."""
+
 INITIAL: tuple[()] = ()
 """The version of a key before anything was written. Later versions of a list are named by their last element."""
 
@@ -87,6 +90,8 @@ class Graph:
         self.untried = False
         """Whether the search for cycles gave up before it had tried every order of the appends in `unordered`."""
         self.versions: list[_Versions] = []
+        self.is_partial = False
+        """Whether edges were left out to save time. A cycle is then still an anomaly, but its absence proves nothing."""
 
     def find_missed_writes(self, nodes: Collection[int]) -> Iterator[tuple[int, int, Dependency]]:
         """Yields pairs of transactions where the first one read a version of a key, and the second one wrote a later
@@ -165,6 +170,7 @@ class Inference:
 
     `undecided` maps each key that could not be judged to the reason. If `keys` is given, only these keys are examined.
     `known` lists transactions that certainly committed. `guarantee` says which initial values registers may have.
+    With `is_quick`, the graph may be partial.
     """
 
     def __init__(
@@ -173,7 +179,10 @@ class Inference:
         keys: Collection[Any] | None = None,
         known: Iterable[int] = (),
         guarantee: Guarantee = DEFAULT,
+        *,
+        is_quick: bool = False,
     ) -> None:
+        self._is_quick = is_quick
         self._first, self._preloaded = guarantee.first, guarantee.preloaded
         self.transactions = found = without_first_values(found, guarantee)
         self._wanted = keys
@@ -285,8 +294,12 @@ class Inference:
             after[old].append(new)
             if old in writers:
                 self.graph.add(writers[old], writers[new], Dependency("ww", key, old, new))
-            missed = Dependency("rw", key, old, new)
-            for t in readers.get(old, ()):
+            missed, own = Dependency("rw", key, old, new), readers.get(old, ())
+            # All readers of a version precede all writes that may come next. In a broken history, both are many.
+            if self._is_quick and len(own) > READERS_MAX and len(after[old]) > SUCCESSORS_MAX:
+                self.graph.is_partial = True
+                continue
+            for t in own:
                 self.graph.add(t, writers[new], missed)
         self.graph.versions.append(_Versions(key, _compact(after), writers, _compact(readers), order or []))
 
@@ -493,8 +506,12 @@ def _version(elements: tuple[Any, ...]) -> Any:
     return elements[-1] if elements else INITIAL
 
 
-def find_suspects(graph: Graph, found: list[Transaction], committed: list[int]) -> list[int]:
+def find_suspects(
+    graph: Graph, found: list[Transaction], committed: list[int]
+) -> tuple[list[int], list[int]]:
     """Returns the transactions that may be part of a cycle of dependencies and orders. A correct history has none.
+
+    Also returns the likeliest of them, the earliest first: both ends of each dependency that points backwards.
 
     Sorts the transactions topologically (Kahn, 1962), but never against real time. If a cycle blocks this, the
     transaction that ended first comes next. Each cycle then lies within the spans of the dependencies that point backwards.
@@ -522,13 +539,14 @@ def find_suspects(graph: Graph, found: list[Transaction], committed: list[int]) 
 
     reach = [-1] * len(position)
     """For each position, the last position from which a dependency points back to it."""
-    for t, following in graph.edges.items():
-        for later in following:
-            if position[later] < position[t]:
-                reach[position[later]] = max(reach[position[later]], position[t])
-    return sorted(
-        t for (t, at), end in zip(position.items(), accumulate(reach, max), strict=True) if at <= end
-    )
+    likeliest: dict[int, None] = {}
+    for t, at in position.items():
+        for later in graph.edges.get(t, ()):
+            if position[later] < at:
+                reach[position[later]] = at
+                likeliest[t] = likeliest[later] = None
+    spanned = (t for (t, at), end in zip(position.items(), accumulate(reach, max), strict=True) if at <= end)
+    return sorted(spanned), [*likeliest]
 
 
 def process_order(found: list[Transaction], committed: list[int]) -> Iterable[tuple[int, int]]:

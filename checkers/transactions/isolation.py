@@ -1,7 +1,7 @@
 """Judges the isolation of transactions: finds the anomalies of a history, and the isolation levels that they rule out."""
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from functools import partial
 from typing import Literal
 
@@ -11,10 +11,13 @@ from sunder.checkers import isolation_levels as levels
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.isolation_levels import Guarantee as Isolation
 from sunder.checkers.scope import Scope
-from sunder.checkers.transactions import cycles, dependencies, durability, explanation, registers
+from sunder.checkers.search import patience
+from sunder.checkers.transactions import dependencies, durability, explanation, registers, search
 from sunder.checkers.transactions.selection import Selection, select, select_all
 from sunder.checkers.verdict import Checker, Valid, Verdict, conclude
 from sunder.history.history import History
+
+SAMPLED = "; only the first of very many anomalies were examined (a --time above the default examines all)"
 
 
 class Transactions(Checker):
@@ -40,26 +43,37 @@ class Transactions(Checker):
         return self._judge_history(history, levels.read_guarantee(history))
 
     def _judge_history(self, history: History, guarantee: levels.Guarantee) -> Verdict:
-        selected = history.run_kernels(partial(select, guarantee=guarantee)) or select_all(history, guarantee)
+        """First tries a quick search, which may leave out parts of a badly broken history."""
+        is_quick = patience.get() <= 1
+        selected = _select(history, guarantee, is_quick=is_quick)
         if selected.inference.first_unclear:
             # An unclear initial value does not matter if all reads are possible with registers that begin empty.
             empty = self._judge_history(history, msgspec.structs.replace(guarantee, preloaded=False))
             if empty.valid is Valid.VALID:
                 return empty
-        found, inference, nodes = selected.found, selected.inference, selected.in_cycles
-        orders: dict[dependencies.Kind, Iterable[tuple[int, int]]] = {
-            "process": dependencies.process_order(found, nodes)
-        }
-        if guarantee.timed:
-            stale = dependencies.stale_order(inference.graph, found, nodes)
-            orders |= {
-                "partition": dependencies.partition_order(found, nodes),
-                "realtime": [*dependencies.realtime_order(found, nodes), *stale],
-            }
-        indefinite = {t for t in nodes if found[t].status != "ok"}
-        circles = cycles.cycles(inference.graph, orders, nodes, indefinite)
+        is_partial = selected.inference.graph.is_partial
+        if is_partial or (is_quick and search.has_too_many_edges(selected)):
+            for nodes in search.list_samples(selected):
+                verdict = self._conclude(history, guarantee, selected, nodes, is_sample=True)
+                if verdict.anomalies:
+                    return verdict
+        if is_partial:
+            selected = _select(history, guarantee, is_quick=False)
+        return self._conclude(history, guarantee, selected, selected.in_cycles, is_sample=False)
+
+    def _conclude(
+        self,
+        history: History,
+        guarantee: levels.Guarantee,
+        selected: Selection,
+        nodes: list[int],
+        *,
+        is_sample: bool,
+    ) -> Verdict:
+        found, inference = selected.found, selected.inference
+        circles = search.find_cycles(selected, nodes, guarantee, is_sample=is_sample)
         names = frozenset([*(f.name for f in inference.findings), *(c.anomaly for c in circles)])
-        if inference.undecided:
+        if inference.undecided or is_sample:  # a sample may lack the keys that are undecided
             more, unknown = list[dependencies.Finding](), tuple(levels.LEVELS)
         elif selected.impossible is None:
             more, unknown = registers.impossible(
@@ -94,6 +108,7 @@ class Transactions(Checker):
         possible = [name for name in judged if name not in (*out, *unknown)]
         evidence = {
             "summary": explanation.levels(possible, out, unknown)
+            + (SAMPLED if is_sample else "")
             + ("" if selected.final or not guarantee.durable else "; durability not judged: no final reads"),
             "transactions": selected.transactions,
             "committed": selected.committed,
@@ -115,6 +130,11 @@ class Transactions(Checker):
             evidence=evidence,
             scope=scope,
         )
+
+
+def _select(history: History, guarantee: levels.Guarantee, *, is_quick: bool) -> Selection:
+    with_kernels = history.run_kernels(partial(select, guarantee=guarantee, is_quick=is_quick))
+    return with_kernels or select_all(history, guarantee, is_quick=is_quick)
 
 
 def _explain_undecided(selected: Selection, level: str, unknown: Collection[str]) -> str:

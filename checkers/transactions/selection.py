@@ -6,7 +6,7 @@ history violates, and select a few transactions that prove it.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -20,6 +20,9 @@ from sunder.history.history import History
 if TYPE_CHECKING:
     from sunder.checkers.transactions.constraints import Uses
     from sunder.history.columns import Int64
+
+STEPS_MAX = 10_000
+"""A quick selection takes the suspicious keys only until they have so many steps."""
 
 _WEAK = ("read-atomic", "causal")
 """The levels at which a transaction must have seen the writers of all elements that it read, but nothing older."""
@@ -43,21 +46,30 @@ class Selection(msgspec.Struct, frozen=True):
     if the kernels did not run."""
     unknown: tuple[str, ...] = ()
     """The undecided levels, for which neither a violation nor a valid order was found."""
+    likeliest: Sequence[int] = ()
+    """The transactions of `in_cycles` with which a search should begin."""
 
 
-def select_all(history: History, guarantee: Guarantee) -> Selection:
+def select_all(history: History, guarantee: Guarantee, *, is_quick: bool) -> Selection:
     found = transactions(history)
-    inference = Inference(found, guarantee=guarantee)
+    inference = Inference(found, guarantee=guarantee, is_quick=is_quick)
     read = {step.key for t in found if t.status == "ok" for step in t.steps if step.f == "r"}
     written = {step.key for t in inference.committed for step in found[t].steps if step.f != "r"}
     final = any(t.final for t in found)
-    suspects = find_suspects(inference.graph, found, inference.committed)
+    suspects, likeliest = find_suspects(inference.graph, found, inference.committed)
     return Selection(
-        found, inference, suspects, len(found), len(inference.committed), bool(read & written), final
+        found,
+        inference,
+        suspects,
+        len(found),
+        len(inference.committed),
+        bool(read & written),
+        final,
+        likeliest=likeliest,
     )
 
 
-def select(history: History, guarantee: Guarantee) -> Selection:
+def select(history: History, guarantee: Guarantee, *, is_quick: bool) -> Selection:
     """Uses compiled kernels to select the transactions. Raises NoColumns if the kernels cannot read them."""
     import numpy as np  # noqa: PLC0415  only large histories need it
 
@@ -99,7 +111,8 @@ def select(history: History, guarantee: Guarantee) -> Selection:
             place = step - np.searchsorted(steps.transaction, t)
             transaction = found[int(np.searchsorted(chosen, t))]
             labels.add(transaction.steps[int(place)].key)
-        return chosen, found, Inference(found, labels, np.flatnonzero(committed[chosen]).tolist(), guarantee)
+        known = np.flatnonzero(committed[chosen]).tolist()
+        return chosen, found, Inference(found, labels, known, guarantee, is_quick=is_quick)
 
     def collect_uses(kept: Any) -> tuple[Int64, Uses]:
         """Returns the transactions that the mask `kept` selects, and how they used each key."""
@@ -110,14 +123,18 @@ def select(history: History, guarantee: Guarantee) -> Selection:
 
     impossible, unknown = _impossible(collect_uses, committed, outcome, guarantee)
     proofs: Any = np.unique(np.concatenate([np.empty(0, np.int64), *impossible.values()]))
-    inside = np.isin(steps.transaction, proofs)
-    users = np.unique(np.stack([steps.key, steps.transaction])[:, inside], axis=1)[0]
+    users = np.unique(
+        np.stack([steps.key, steps.transaction])[:, np.isin(steps.transaction, proofs)], axis=1
+    )[0]
     chosen: Any
-    keys = suspicious | (np.bincount(users, minlength=table.keys) > 1)
+    needed = np.bincount(users, minlength=table.keys) > 1
+    keys = suspicious | needed
     if guarantee.durable:
         keys |= kernels.perhaps_lost(history, table, versions, committed, unclear)
+    left_out = keys & ~needed & _select_late(keys, steps.key) & is_quick
     if keys.any() or len(proofs):
-        chosen, found, inference = judge_keys(keys, proofs)
+        chosen, found, inference = judge_keys(keys & ~left_out, proofs)
+        inference.graph.is_partial |= bool(left_out.any())
         committed[chosen[inference.committed]] = True
         # A proof may leave out the writers of later elements, which connect a reader to the writer of an earlier one.
         for edge in inference.graph.find_seen_writes(
@@ -139,6 +156,14 @@ def select(history: History, guarantee: Guarantee) -> Selection:
         impossible={level: chosen.searchsorted(proof).tolist() for level, proof in impossible.items()},
         unknown=unknown,
     )
+
+
+def _select_late(keys: Any, key_of_step: Any) -> Any:
+    """Returns the mask of the keys before which those of the mask `keys` have more than STEPS_MAX steps."""
+    import numpy as np  # noqa: PLC0415  loading it takes time
+
+    steps: Any = np.bincount(key_of_step, minlength=len(keys)) * keys
+    return steps.cumsum() - steps > STEPS_MAX
 
 
 def _impossible(
@@ -178,4 +203,5 @@ def _with_appends(uses: Uses, rows: Int64, judged: tuple[Int64, list[Transaction
     pairs = [(a, b) for a, b, why in edges if any(each.kind == "ww" for each in why)]
     replaced = chosen[np.array(pairs, np.int64).reshape(-1, 2)]
     replaced = replaced[np.isin(replaced, rows).all(axis=1)]
-    return uses._replace(replaced=np.concatenate([uses.replaced, np.searchsorted(rows, replaced)]))
+    both = np.concatenate([uses.replaced, np.searchsorted(rows, replaced)])
+    return uses._replace(replaced=both.astype(np.int32))

@@ -311,7 +311,7 @@ def test_the_suspects_have_the_same_cycles_as_all_transactions() -> None:
     for seed in range(300):
         inference = Inference(random_transactions.history(seed, transactions=8))
         found, graph = inference.transactions, inference.graph
-        suspects = find_suspects(graph, found, inference.committed)
+        suspects, _ = find_suspects(graph, found, inference.committed)
         among_all, among_suspects = (
             cycles.cycles(
                 graph, {"process": process_order(found, t), "realtime": realtime_order(found, t)}, t

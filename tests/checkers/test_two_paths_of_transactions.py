@@ -40,7 +40,9 @@ def judged(events: list[Op], level: str = "strict-serializable", *, timed: bool 
     plain = run_checker("transactions", history)
     with kernels_judge_every_history():
         fast = run_checker("transactions", history)
-        select(history, levels.read_guarantee(history))  # raises an error if the kernels cannot judge it
+        select(
+            history, levels.read_guarantee(history), is_quick=True
+        )  # raises an error if the kernels cannot judge it
     assert (fast.valid, fast.evidence["ruled_out"]) == (plain.valid, plain.evidence["ruled_out"]), (
         plain,
         fast,

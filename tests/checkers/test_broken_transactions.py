@@ -1,0 +1,71 @@
+"""A badly broken history is judged by its first anomalies. That never changes a verdict."""
+
+from contextvars import copy_context
+
+import pytest
+import transaction_runs
+from two_paths import kernels_judge_every_history
+
+from sunder.checkers.isolation_levels import LEVELS
+from sunder.checkers.running import run_checker
+from sunder.checkers.search import patience
+from sunder.checkers.transactions import dependencies, search, selection
+from sunder.checkers.verdict import Valid
+from sunder.history.history import History
+from sunder.history.op import Header, Op
+
+
+def make_history(level, *, transactions=200, correct=0):
+    """One client appends and reads in turn. After the `correct` transactions, all reads find an empty list."""
+    events, held = [], {}
+    for number in range(transactions):
+        key = int(number >= correct)
+        asked = answered = [["append", key, number]]
+        if number % 2:
+            asked, answered = [["r", key, None]], [["r", key, [] if key else [*held[key]]]]
+        else:
+            held.setdefault(key, []).append(number)
+        events += [Op(0, "invoke", "txn", None, asked), Op(0, "ok", "txn", None, answered)]
+    return History(Header(guarantees={"transactions": level}), events)
+
+
+def judge_patiently(history):
+    context = copy_context()
+    context.run(patience.set, 2)
+    return context.run(run_checker, "transactions", history)
+
+
+@pytest.mark.parametrize("correct", [0, 100])
+def test_the_first_anomalies_give_the_verdict_and_leave_the_weaker_levels_undecided(correct):
+    verdict = run_checker("transactions", make_history("strict-serializable", correct=correct))
+    assert (verdict.valid, verdict.evidence["possible"]) == (Valid.INVALID, [])
+    assert "only the first of very many anomalies" in verdict.evidence["summary"]
+
+
+def test_more_time_decides_the_weaker_levels():
+    verdict = judge_patiently(make_history("strict-serializable", transactions=70))
+    assert verdict.valid is Valid.INVALID and "serializable" in verdict.evidence["possible"]
+
+
+def test_a_level_that_allows_all_these_anomalies_is_judged_by_the_whole_history():
+    verdict = run_checker("transactions", make_history("serializable", transactions=70))
+    assert verdict.valid is Valid.VALID and "only the first" not in verdict.evidence["summary"]
+
+
+@pytest.mark.slow
+def test_samples_never_change_a_verdict_or_rule_out_a_possible_level(monkeypatch):
+    for module, name in ((search, "EDGES_MAX"), (dependencies, "READERS_MAX"), (selection, "STEPS_MAX")):
+        monkeypatch.setattr(module, name, 0)
+    sampled = 0
+    for seed in (*range(30), 882):
+        level = [*LEVELS][seed % len(LEVELS)]
+        history = History(Header(guarantees={"transactions": level}), transaction_runs.run(seed, 40))
+        whole, plain = judge_patiently(history), run_checker("transactions", history)
+        with kernels_judge_every_history():
+            fast = run_checker("transactions", history)
+        for quick in (plain, fast):
+            assert quick.valid is whole.valid, seed
+            assert {*quick.evidence["ruled_out"]} <= {*whole.evidence["ruled_out"]}, seed
+            assert {*quick.evidence["possible"]} <= {*whole.evidence["possible"]}, seed
+            sampled += "only the first" in quick.evidence["summary"]
+    assert sampled > 10
