@@ -26,6 +26,9 @@ class NoColumns(Exception):
     """The history contains something that does not fit into columns. It can still be judged in ordinary Python."""
 
 
+COLUMN_EVENTS_MIN = 20_000
+"""The minimum number of events for which it pays to load numpy, and to build columns."""
+
 KERNEL_EVENTS_MIN = 20_000
 """The minimum number of events for which compiled kernels are used. Loading numba and the kernels takes about a second, so smaller
 histories are judged in ordinary Python."""

@@ -148,9 +148,14 @@ class History:
         return compiled.worthwhile(len(self.events))
 
     @property
+    def suits_columns(self) -> bool:
+        """Whether numpy alone saves CPU time for this history."""
+        return len(self.events) >= compiled.COLUMN_EVENTS_MIN or self.suits_kernels
+
+    @property
     def prefers_columns(self) -> bool:
         """Whether `columns` is the cheaper way to read the operations, because no object exists for each of them yet."""
-        return self.suits_kernels and ("columns" in vars(self) or "operations" not in vars(self))
+        return self.suits_columns and ("columns" in vars(self) or "operations" not in vars(self))
 
     @cached_property
     def operations(self) -> tuple[Operation, ...]:
@@ -176,7 +181,7 @@ class History:
     @cached_property
     def harness_operations(self) -> tuple[Operation, ...]:
         """Operations of the nemesis and the probe. Even a large history has only a few of them."""
-        return tuple([o for o in self.operations if o.process in HARNESS])
+        return pair_events(self.harness_events)
 
     @cached_property
     def nemesis(self) -> tuple[Operation, ...]:
@@ -348,6 +353,10 @@ class _Part(History):
 
     @property
     def suits_kernels(self) -> bool:
+        return False
+
+    @property
+    def suits_columns(self) -> bool:
         return False
 
 

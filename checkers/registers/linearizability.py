@@ -71,7 +71,9 @@ class Linearizability(Checker):
 
             return find_undecided_keys(history, guarantee)
 
-        left = None if guarantee.model else history.run_kernels(judge_with_kernels)
+        left = None
+        if history.suits_columns and not guarantee.model:
+            left = history.run_kernels(judge_with_kernels, small=True)
         if left is None:
             objects = history.by_key(*(() if guarantee.model else KINDS))
             several = [_count_checkable(ops, guarantee) for ops in objects.values()]

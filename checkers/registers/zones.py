@@ -30,7 +30,7 @@ from sunder.history.columns import (
     Columns,
     Int64,
 )
-from sunder.history.compiled import NoColumns, available
+from sunder.history.compiled import NoColumns
 from sunder.history.history import History, Operation
 from sunder.history.op import Op
 
@@ -74,7 +74,7 @@ def find_undecided_keys(history: History, guarantee: RegisterGuarantee) -> Undec
     others = observes | several | ((f == CAS) & (kind != FAIL)) | (f == APPEND) | (columns.flags & TTL != 0)
     simple[columns.key[others]] = False
 
-    zone = _first_alike(calls, history)
+    zone = _first_alike(calls)
     n = len(zone)
     writers = np.bincount(zone[~calls.reads], minlength=n)
     read = np.bincount(zone[calls.reads], minlength=n) > 0
@@ -101,15 +101,11 @@ def find_undecided_keys(history: History, guarantee: RegisterGuarantee) -> Undec
     )
 
 
-def _first_alike(calls: _Calls, history: History) -> Int64:
+def _first_alike(calls: _Calls) -> Int64:
     """Returns, for each call, the first call with the same key and value."""
-    if history.suits_kernels and available():
-        from sunder.checkers.kernels import id_table  # noqa: PLC0415  loads numba, which small histories do not need
-
-        return id_table(calls.key.astype(np.int32), calls.value)[1]
-    pairs = np.stack([calls.key, calls.value])
-    _, first, group = np.unique(pairs, axis=1, return_index=True, return_inverse=True)
-    return first[group.ravel()]
+    values, value = np.unique(calls.value, return_inverse=True)
+    _, first, group = np.unique(calls.key * len(values) + value, return_index=True, return_inverse=True)
+    return first[group]
 
 
 def _calls(columns: Columns, guarantee: RegisterGuarantee) -> _Calls:
@@ -126,8 +122,6 @@ def _calls(columns: Columns, guarantee: RegisterGuarantee) -> _Calls:
     else:
         first = np.full(keys, _id(columns, guarantee.initial))
     value = np.concatenate([found, written, first])
-    # `id_table` is faster if all numbers are close together. So represent an empty register by the next free number.
-    value[value == NOTHING] = value.max(initial=0) + 1
     return _Calls(
         row=np.concatenate([rows, beginning]),
         key=np.concatenate([columns.key[rows].astype(np.int64), np.arange(keys)]),

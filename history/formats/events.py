@@ -84,9 +84,13 @@ class Events:
 
     def list_values(self, type: str, names: Container[str] | None = None) -> list[Any]:
         """Returns the values of the clients' events of this type. With `names`, only of these operations."""
-        types, f, values = self.type, self.f, self.value
+        if names is not None and not any(map(names.__contains__, set(self.f))):
+            return []
+        rows = zip(self.type, self.f, self.process, self.value, strict=True)
         return [
-            values[row] for row in self.clients if types[row] == type and (names is None or f[row] in names)
+            value
+            for kind, f, process, value in rows
+            if kind == type and (names is None or f in names) and process != NEMESIS
         ]
 
     def list_names(self) -> set[str]:
