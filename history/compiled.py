@@ -9,7 +9,6 @@ Only numba's public interface is used, because users may have any release of it.
 from __future__ import annotations
 
 import os
-import re
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import cache
@@ -29,19 +28,14 @@ class NoColumns(Exception):
 COLUMN_EVENTS_MIN = 20_000
 """The minimum number of events for which it pays to load numpy, and to build columns."""
 
-KERNEL_EVENTS_MIN = 20_000
-"""The minimum number of events for which compiled kernels are used. Loading numba and the kernels takes about a second, so smaller
-histories are judged in ordinary Python."""
+KERNEL_EVENTS_MIN = 100_000
+"""The minimum number of events for which cached kernels save the time that it takes to load them, and numba."""
+
+COMPILING_EVENTS_MIN = 400_000
+"""The minimum number of events for which it pays to compile the kernels first."""
 
 EVENT_BYTES = 200
 """The typical length of an event in a file, in bytes."""
-
-COMPILING_SECONDS = 40.0
-"""An upper limit for the CPU time needed to compile the kernels of one workload."""
-
-PLAIN_SECONDS_PER_EVENT = 100e-6
-"""The CPU time that checkers in ordinary Python need for each event. Measured on 200,000 events: 92 µs with sessions,
-106 µs with registers, 15 µs with carts."""
 
 KERNEL_SOURCES = (
     "history/columns.py",
@@ -57,15 +51,8 @@ KERNEL_SOURCES = (
 )
 """The files with the code of all kernels. If any of them changes, all kernels are compiled again."""
 
-TRANSACTION_EVENTS = 3
-"""The number of simple events that take as long to judge as one event of a transaction."""
-
-_TRANSACTION = re.compile(rb'"f"\s*:\s*":?txn"')
-
 CACHE_BYTES = 8 << 20
 """The room that the cache needs. The kernels for transactions and registers take 3 MB."""
-
-_HEAD_BYTES = 4096
 
 _SAMPLE_BYTES = 1024 * 1024
 """The number of lines in a file is estimated from so many of its first bytes."""
@@ -77,17 +64,14 @@ UNCACHED = "compiled code cannot be cached, so every command will compile it aga
 
 def worthwhile(events: int) -> bool:
     """Whether compiled kernels save CPU time for a history of this size, even if they must be compiled first."""
-    return events >= KERNEL_EVENTS_MIN and (
-        events * PLAIN_SECONDS_PER_EVENT > COMPILING_SECONDS or has_cached_kernels()
-    )
+    return events >= COMPILING_EVENTS_MIN or (events >= KERNEL_EVENTS_MIN and has_cached_kernels())
 
 
 def worthwhile_for(text: bytes | mmap, begin: int = 0) -> bool:
-    """Whether compiled kernels save CPU time for this file. Long events and transactions count as several short ones."""
+    """Whether compiled kernels save CPU time for this file. Long events count as several short ones."""
     size, sample = len(text) - begin, text[begin : begin + _SAMPLE_BYTES]
     events = max(size * sample.count(b"\n") // max(len(sample), 1), size // EVENT_BYTES)
-    has_transactions = _TRANSACTION.search(text[begin : begin + _HEAD_BYTES]) is not None
-    return worthwhile(events * (TRANSACTION_EVENTS if has_transactions else 1))
+    return worthwhile(events)
 
 
 def has_cached_kernels() -> bool:

@@ -41,6 +41,10 @@ class Excerpt(History):
     def suits_kernels(self) -> bool:
         return False
 
+    @property
+    def suits_columns(self) -> bool:
+        return False
+
     def event(self, index: int) -> Op:
         return self.events[max(0, bisect_right(self.events, index, key=_INDEX) - 1)]
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -310,8 +311,9 @@ class History:
 
     def at(self, indexes: Iterable[int]) -> list[Operation]:
         """Returns the operations whose invocations have these indexes, in order. Indexes of other events are ignored."""
-        wanted = set(indexes)
-        return [o for o in self.operations if o.index in wanted]
+        wanted, operations = set(indexes), self.operations
+        places = sorted({bisect_left(operations, index, key=attrgetter("index")) for index in wanted})
+        return [operations[at] for at in places if at < len(operations) and operations[at].index in wanted]
 
     def part(self, rows: Iterable[int]) -> History:
         """Returns a history with only these client operations, given as rows of `columns`.

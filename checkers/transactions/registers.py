@@ -18,8 +18,8 @@ from sunder.history import compiled
 if TYPE_CHECKING:
     from sunder.checkers.transactions.constraints import Uses
 
-PLAIN_MAX = 5_000
-"""Histories with more transactions than this use compiled code, if it is available."""
+EVENTS_PER_TRANSACTION = 5
+"""Compiled code saves as much time in the search for the place of one transaction as in judging so many events."""
 
 ANOMALIES = {
     "read-uncommitted": "G0",
@@ -170,7 +170,7 @@ def impossible(
     from sunder.checkers.transactions import arbitration  # noqa: PLC0415  loads numpy
 
     committed, seen = used
-    fast = len(found) > PLAIN_MAX and compiled.available()
+    fast = compiled.worthwhile(len(found) * EVENTS_PER_TRANSACTION) and compiled.available()
     proofs, unknown = arbitration.impossible(seen, level, timed=timed, fast=fast, known=ruled_out(anomalies))
     return explain_violations(
         found, {level: committed[proof].tolist() for level, proof in proofs.items()}, anomalies

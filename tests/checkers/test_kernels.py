@@ -6,6 +6,7 @@ import pytest
 from large import journal
 
 from sunder.checkers.kernels import by_key
+from sunder.checkers.registers.linearizability import Linearizability
 from sunder.checkers.transactions import arbitration
 from sunder.checkers.transactions.constraints import Uses
 from sunder.checkers.transactions.isolation import Transactions
@@ -36,6 +37,25 @@ def test_only_histories_that_fit_into_columns_go_to_the_kernels(monkeypatch: pyt
     monkeypatch.setattr(compiled, "worthwhile", lambda events: True)
     assert small.run_kernels(columns) is small.columns
     assert strange.run_kernels(columns) is None
+
+
+@pytest.mark.parametrize(("last_read", "valid"), [(2, Valid.VALID), (1, Valid.INVALID)])
+def test_many_registers_are_judged_without_numba_and_without_a_search_of_each(
+    monkeypatch: pytest.MonkeyPatch, last_read: int, valid: Valid
+) -> None:
+    monkeypatch.setattr(compiled, "available", lambda: pytest.fail("numba was loaded"))
+    monkeypatch.setattr(History, "by_key", lambda *_: pytest.fail("all registers were searched"))
+    calls = [
+        (key, f, value)
+        for key in range(compiled.COLUMN_EVENTS_MIN // 5)
+        for f, value in (("put", 1), ("put", 2), ("get", 2 if key else last_read))
+    ]
+    events = [
+        Op(0, kind, f, key=str(key), value=None if (kind, f) == ("invoke", "get") else value)
+        for key, f, value in calls
+        for kind in ("invoke", "ok")
+    ]
+    assert Linearizability().check(History(Header(), events)).valid is valid
 
 
 def test_one_stale_read_is_judged_with_few_transactions(monkeypatch: pytest.MonkeyPatch) -> None:

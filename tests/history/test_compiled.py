@@ -74,9 +74,9 @@ def test_kernels_work_on_a_full_disk(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("events", "cached", "kernels"),
     [
-        (10_000, True, False),  # too small: loading numba would take longer than it saves
-        (24_000, True, True),  # with many write skews, plain code would take 6 s
-        (60_000, False, False),  # too small: compiling would take longer than it saves
+        (24_000, True, False),  # too small: loading numba would take longer than it saves
+        (200_000, True, True),
+        (200_000, False, False),  # too small: compiling would take longer than it saves
         (1_000_000, False, True),
     ],
 )
@@ -109,18 +109,18 @@ def test_numba_cache_dir_is_respected(tmp_path: Path) -> None:
 WITHOUT_NUMBA = """
 import sys
 sys.modules["numba"] = None
-from sunder.checkers.registers import linearizability
 from sunder.history import compiled
 from sunder.__main__ import main
 compiled.worthwhile = lambda events: True
-linearizability.QUICK_STATES_MAX = -100  # as if the history were hard, too
 sys.exit(main())
 """
 
 
 def test_without_numba_a_large_history_is_judged_and_names_the_extra(tmp_path: Path) -> None:
-    calls = [("write", 1), ("write", 2), ("read", 1)]
-    events = [{"process": 0, "type": kind, "f": f, "value": v} for f, v in calls for kind in ("invoke", "ok")]
+    steps = [["append", "x", 1], ["append", "x", 2], ["r", "x", [2, 2]]]
+    events = [
+        {"process": 0, "type": kind, "f": "txn", "value": [s]} for s in steps for kind in ("invoke", "ok")
+    ]
     (tmp_path / "history.json").write_text(json.dumps(events))
     done = python("-c", WITHOUT_NUMBA, "check", "history.json", at=tmp_path)
     assert done.stdout.startswith("INVALID"), done.stdout + done.stderr

@@ -81,7 +81,7 @@ class ClientOperations(msgspec.Struct, frozen=True, kw_only=True):
 
 def read_client_operations(history: History) -> ClientOperations:
     """Reads the client operations of a history. Raises Malformed if invocations and completions do not match."""
-    if history.suits_kernels and (history.large or isinstance(history, Stored)):
+    if history.suits_columns and (history.large or isinstance(history, Stored)):
         try:
             return of_columns(history, history.columns)
         except NoColumns:
