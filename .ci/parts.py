@@ -194,6 +194,7 @@ MEASURE = (
         commands=benchmarks(
             "compare.py",
             'bench_campaign_page.py "$CI_FOLDER/page"',
+            'bench_commands.py "$CI_FOLDER"',
             "bench_faults.py",
             "bench_faults.py 60 1 lockstep",
             "bench_http.py",

@@ -23,8 +23,11 @@ from statistics import median
 CLIENTS, STEPS, KEYS, WRITES_MAX = 15, 4, 10, 32
 
 
-def write_transactions(path: Path, transactions: int, *, registers: bool) -> None:
-    """Writes the history of a strictly serializable database. A new key replaces each key after 32 writes."""
+def write_transactions(path: Path, transactions: int, *, registers: bool, is_broken: bool = False) -> None:
+    """Writes the history of a strictly serializable database. A new key replaces each key after 32 writes.
+
+    A broken one forgets every other write.
+    """
     random = Random(1).random
     write = "w" if registers else "append"
     active, writes, content = list(range(KEYS)), [0] * KEYS, dict.fromkeys(range(KEYS), "")
@@ -42,7 +45,8 @@ def write_transactions(path: Path, transactions: int, *, registers: bool) -> Non
                 steps: list[str] = []
                 for key, written in asked[client]:
                     if written:
-                        content[key] = f"{written}" if registers else f"{content[key]},{written}".lstrip(",")
+                        new = f"{written}" if registers else f"{content[key]},{written}".lstrip(",")
+                        content[key] = content[key] if is_broken and written % 2 else new
                         steps.append(f'["{write}",{key},{written}]')
                     else:
                         held = content.get(key, "")
@@ -72,8 +76,8 @@ def write_transactions(path: Path, transactions: int, *, registers: bool) -> Non
             events += 1
 
 
-def write_registers(path: Path, operations: int) -> None:
-    """Writes the history of linearizable registers, with 10 clients."""
+def write_registers(path: Path, operations: int, *, is_broken: bool = False) -> None:
+    """Writes the history of linearizable registers, with 10 clients. Broken ones forget every other write."""
     random = Random(1)
     held: dict[int, int] = {}
     open_: dict[int, tuple[str, int, int]] = {}
@@ -83,9 +87,9 @@ def write_registers(path: Path, operations: int) -> None:
             client = random.randrange(10)
             if client in open_:
                 kind, (f, key, value) = "ok", open_.pop(client)
-                if f == "write":
+                if f == "write" and not (is_broken and value % 2):
                     held[key] = value
-                shown = held.get(key, "nil")
+                shown = value if f == "write" else held.get(key, "nil")
             elif begun < operations:
                 begun += 1
                 f, key = random.choice(("read", "write")), random.randrange(100)
