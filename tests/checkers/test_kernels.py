@@ -48,7 +48,7 @@ def test_many_registers_are_judged_without_numba_and_without_a_search_of_each(
     calls = [
         (key, f, value)
         for key in range(compiled.COLUMN_EVENTS_MIN // 5)
-        for f, value in (("put", 1), ("put", 2), ("get", 2 if key else last_read))
+        for f, value in (("put", 1), ("put", 2), ("get", [2 if key else last_read]))
     ]
     events = [
         Op(0, kind, f, key=str(key), value=None if (kind, f) == ("invoke", "get") else value)
