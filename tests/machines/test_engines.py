@@ -45,7 +45,9 @@ def test_the_doctor_finds_every_fault_and_the_route(shell: Shell, context: str) 
 
 def test_a_database_of_the_user_passes_under_faults(shell: Shell) -> None:
     shell("mkdir examples && cp -r ~/sunder/store . && cp -r ~/sunder/examples/dynamo-as-yours examples")
-    example = shell.after("cd examples/dynamo-as-yours")
+    example = shell.after(
+        "cd examples/dynamo-as-yours"
+    )  # `files` names ../../store, and there is no repository
     example("sunder try --world docker")
     example("sunder run --world docker --nemesis partition,kill,clock,power --time 30s --seed 1")
     assert example("find . ! -user user") == ""

@@ -123,6 +123,7 @@ def _list_files(test: Test, project: compose.Project) -> Iterator[Path]:
     here = Path.cwd()
     yield next((each for each in (here, *here.parents) if (each / ".git").exists()), here)
     yield from plugins.list_folders()
+    yield from (each.folder / name for each in plugins.list_projects() for name in each.list_sources())
     yield from map(Path, Releases.of(test.database).release_folders)
     for service in project.services.values():
         sources = filter(None, map(compose.find_source, service.get("volumes", ())))
