@@ -41,6 +41,6 @@ def list_untrue_bounds(installed: dict[str, Version]) -> list[str]:
     return [
         str(requirement)
         for requirement in declared
-        if [Version(each.version) for each in requirement.specifier if each.operator == ">="]
+        if [Version(each.version) for each in requirement.specifier if each.operator in (">=", "==")]
         != [installed[canonicalize_name(requirement.name)]]
     ]
