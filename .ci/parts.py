@@ -121,7 +121,7 @@ NIGHT = (
         "simulation",
         "long tests without containers, such as all planted bugs and the tutorial",
         Suite("nightly", options="--dist worksteal"),
-        "actionlint compose tools drivers debuggers",
+        "actionlint compose tools drivers debuggers sshd",
         minutes_max=120,
     ),
     Part(
