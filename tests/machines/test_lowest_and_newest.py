@@ -16,6 +16,12 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = PROJECT["optional-dependencies"]
 PYTHONS = [each.split()[-1] for each in PROJECT["classifiers"] if " :: Python :: 3." in each]
 
+FETCH = """
+import pathlib, sys
+from sunder.harness.worlds.nodes.dependencies import fetch
+fetch(pathlib.Path(sys.argv[1]), sys.argv[2])
+"""
+
 WITHOUT_WHEELS = {"3.15": {"cassandra", "kafka"}}
 """The extras whose drivers have no build for a version of Python."""
 
@@ -30,6 +36,8 @@ def test_the_fast_tests_pass(user: Shell, python: str, resolution: str) -> None:
     if resolution == "lowest-direct":
         installed = json.loads(shell("uv pip list --quiet --format json"))
         assert list_untrue_bounds({each["name"]: Version(each["version"]) for each in installed}) == []
+        # `--base` may name an image with a Python that is newer than the lowest pip.
+        shell(f"python -c '{FETCH}' \"$(mktemp -d)\" {PYTHONS[-1]}")
     print(shell("cd ~/sunder && pytest -q -n 1"))  # the other parts of the night use the other core
 
 
