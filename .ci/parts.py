@@ -113,7 +113,7 @@ NIGHT = (
     Part(
         "machines",
         "an ordinary user with newer engines, and with the lowest and newest dependencies",
-        Suite("nightly", "tests/machines", "-n 0 -rP"),
+        Suite("nightly", "tests/machines", "-n 0 -rP -o faulthandler_timeout=1800"),
         "machine",
         minutes_max=90,
     ),
