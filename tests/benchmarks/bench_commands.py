@@ -28,6 +28,8 @@ SECONDS, OPERATIONS, JOBS = 10, 10_000, 4
 
 BUGS = {"green": "", "red": "--plant no-dots"}
 HISTORIES = ("register", "append", "wr")
+COMPILE = "-c \"import sunder, sunder.history.compiled as c; c.COMPILING_EVENTS_MIN = 0; sunder.check('{}')\""
+"""Fills the cache of the kernels that a history needs."""
 
 
 class Row(NamedTuple):
@@ -69,7 +71,7 @@ def list_rows() -> Iterator[Row]:
     )
     yield scaled("sunder.replay green", "-c \"import sunder; sunder.replay('green-{n}/latest')\"")
     yield scaled("run hot key", f"-m sunder run --config {HOT_KEY} --seed 1 --time {{s}}s")
-    yield scaled("export", "-m sunder export register-green-{n} --edn -o exported.edn")
+    yield scaled("export", "-m sunder export register-green-{n} --edn -o exported-{n}.edn")
     for kind in HISTORIES:
         for color in BUGS:
             yield scaled(f"check {kind} history {color}", f"-m sunder check {kind}-{color}-{{n}}")
@@ -126,7 +128,7 @@ def main() -> None:
         if options.words and not any(word in name for word in options.words):
             continue
         if is_history := " history " in name:
-            measure(folder, commands[-1])  # compiles the kernels
+            measure(folder, COMPILE.format(commands[-1].split()[-1]))
         costs = [measure(folder, each) for each in commands]
         line = f"{name:30}" + "".join(f"{e.seconds:7.2f} s{e.megabytes:6.0f} MB{e.code:3}" for e in costs)
         for usual, large in pairwise(costs):
