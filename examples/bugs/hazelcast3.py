@@ -2,12 +2,15 @@
 
 import collections.abc
 import logging
+import sys
+
+import six
 
 import sunder
 
-vars(collections).update(
-    Sequence=collections.abc.Sequence, Iterable=collections.abc.Iterable
-)  # the old driver still expects these names there
+# The last driver for Hazelcast 3 expects these names in `collections`, and its own copy of six needs an older Python.
+vars(collections).update(Sequence=collections.abc.Sequence, Iterable=collections.abc.Iterable)
+sys.modules.update({"hazelcast.six": six, "hazelcast.six.moves": six.moves})
 import hazelcast  # noqa: E402
 
 MEMBERS = """<hazelcast xmlns="http://www.hazelcast.com/schema/config"><network><join>
