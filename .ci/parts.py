@@ -99,43 +99,6 @@ RUN = (
 
 NIGHT = (
     Part(
-        "repeats",
-        "each shipped database gives the same run twice in lockstep",
-        Suite("nightly", "tests/harness/databases/test_repeats.py", "--dist worksteal"),
-        "drivers",
-        minutes_max=90,
-    ),
-    Part(
-        "fooling",
-        "an attempt to fool sunder with each defect that lockstep can have",
-        Suite("nightly", "tests/fooling", "--dist worksteal"),
-    ),
-    Part(
-        "machines",
-        "an ordinary user with newer engines, and with the lowest and newest dependencies",
-        Suite("nightly", "tests/machines", "-n 0 -rP -o faulthandler_timeout=1800"),
-        "machine",
-        minutes_max=90,
-    ),
-    Part(
-        "simulation",
-        "long tests without containers, such as all planted bugs and the tutorial",
-        Suite("nightly", options="--dist worksteal"),
-        "actionlint compose tools drivers debuggers sshd",
-        minutes_max=120,
-    ),
-    Part(
-        "firefox",
-        "the reports and the pages of campaigns, in Firefox",
-        Suite("browser", "tests/harness", prefix='PYTHONPATH="$CI_CACHE/playwright-1.64"', repeats=True),
-        "firefox",
-    ),
-    Part(
-        "suites",
-        "tests of Go and CPython pass in lockstep as on Linux",
-        commands=('python .ci/suites.py "$CI_FOLDER/suites"',),
-    ),
-    Part(
         "published-bugs",
         "the table of docs/guides/bugs.md, on the releases that it names",
         Suite(
@@ -180,6 +143,43 @@ NIGHT = (
         "the long tests that need the engine for themselves",
         Suite("nightly docker alone", options="-n 0"),
         "engine",
+    ),
+    Part(
+        "repeats",
+        "each shipped database gives the same run twice in lockstep",
+        Suite("nightly", "tests/harness/databases/test_repeats.py", "--dist worksteal"),
+        "drivers",
+        minutes_max=90,
+    ),
+    Part(
+        "fooling",
+        "an attempt to fool sunder with each defect that lockstep can have",
+        Suite("nightly", "tests/fooling", "--dist worksteal"),
+    ),
+    Part(
+        "machines",
+        "an ordinary user with newer engines, and with the lowest and newest dependencies",
+        Suite("nightly", "tests/machines", "-n 0 -rP -o faulthandler_timeout=1800"),
+        "machine",
+        minutes_max=90,
+    ),
+    Part(
+        "simulation",
+        "long tests without containers, such as all planted bugs and the tutorial",
+        Suite("nightly", options="--dist worksteal"),
+        "actionlint compose tools drivers debuggers sshd",
+        minutes_max=120,
+    ),
+    Part(
+        "firefox",
+        "the reports and the pages of campaigns, in Firefox",
+        Suite("browser", "tests/harness", prefix='PYTHONPATH="$CI_CACHE/playwright-1.64"', repeats=True),
+        "firefox",
+    ),
+    Part(
+        "suites",
+        "tests of Go and CPython pass in lockstep as on Linux",
+        commands=('python .ci/suites.py "$CI_FOLDER/suites"',),
     ),
 )
 
