@@ -75,7 +75,7 @@ class Nats(sunder.Database):
         if self.sync_interval != "2m" and not knows_setting(
             sunder.Releases.of(self).release, "sync_interval"
         ):
-            yield "NATS 2.9, which Debian installs, has no sync_interval: add --option release=FOLDER with a newer one"
+            yield "sync_interval needs NATS 2.10, which not every Debian has: add --option release=FOLDER with it or a newer one"
 
     def command(self, node, nodes):
         return "nats-server --config nats.conf"

@@ -11,7 +11,6 @@ import hashlib
 import json
 import os
 import platform
-import re
 import shutil
 import subprocess
 import sys
@@ -37,7 +36,7 @@ from sunder.harness.worlds.containers.engine import (
     run_once,
 )
 from sunder.harness.worlds.nodes.dependencies import REQUIRED, fetch, requirements
-from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE, name_default_java
 from sunder.harness.worlds.nodes.provider import pack
 
 IMAGE = "sunder-node"
@@ -274,7 +273,7 @@ def _installing(packages: Sequence[str]) -> str:
     """
     quietly = "DEBIAN_FRONTEND=noninteractive apt-get -qq {} -y --no-install-recommends {} >/dev/null".format
     java = [
-        quietly("satisfy", f"'{each} | {re.sub(r'openjdk-[0-9]+', 'default', each)}'")
+        quietly("satisfy", f"'{each} | {name_default_java(each)}'")
         for each in packages
         if JRE.fullmatch(each)
     ]

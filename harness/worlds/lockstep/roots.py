@@ -20,7 +20,7 @@ from sunder.harness.worlds.lockstep import user_programs
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
 from sunder.harness.worlds.lockstep.layers import Layer, Layers
 from sunder.harness.worlds.nodes.dependencies import REQUIRED
-from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE
+from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE, name_default_java
 from sunder.harness.worlds.nodes.programs import PATH, PROGRAMS
 from sunder.lockstep import BYTECODE, Command, Mount, mount_machine
 
@@ -49,7 +49,9 @@ def plan_on_machine(
     site = _mount_site() if Path(python).resolve() == own_python and not packages else []
     mounts, links = mount_machine([*folders, *user_programs.list_folders(programs.values())], layer.folder)
     program_links, scripts = user_programs.plan_folder(programs)
-    for release in filter(None, map(JRE.fullmatch, packages)):  # this machine's `java` may be another one
+    for release in filter(
+        None, map(JRE.fullmatch, layer.software)
+    ):  # this machine's `java` may be another one
         program_links[f"{PROGRAMS}/java"] = f"/usr/lib/jvm/java-{release[1]}-openjdk-amd64/bin/java"
     environment = {
         "PATH": f"{PROGRAMS}:{PATH}",
@@ -138,7 +140,7 @@ def _unpack_packages(layers: Layers, packages: Sequence[str]) -> Layer:
         if artifacts:
             fetch_jars(artifacts, downloads)
             shutil.move(downloads / "jars", f"{files}{JARS}")
-        layer = _unpack_debian(debian, downloads, files) if debian else Layer()
+        layer = _unpack_debian([*map(_replace_missing_java, debian)], downloads, files) if debian else Layer()
         _run("chmod", "-R", "u+rwX", files)
         return msgspec.structs.replace(
             layer,
@@ -148,6 +150,14 @@ def _unpack_packages(layers: Layers, packages: Sequence[str]) -> Layer:
         )
 
     return layers.get("packages", [FORMAT, packages, INSTALLED.read_bytes() if debian else b""], fill)
+
+
+def _replace_missing_java(package: str) -> str:
+    """Returns the package of Debian's default Java for a Java that this Debian lacks, and any other package unchanged."""
+    if JRE.fullmatch(package) and not limits.output(limits.DOWNLOAD_S, ["apt-cache", "show", package]).stdout:
+        default = JRE.search(_run("apt-cache", "depends", "--important", name_default_java(package)))
+        return default[0] if default else package
+    return package
 
 
 def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> Layer:

@@ -49,7 +49,7 @@ JARS = "/opt/jars"
 JRE = re.compile(r"openjdk-(\d+)-j(?:re|dk)(?:-headless)?")
 """Matches a Debian package with one release of Java. If a database names it, `java` on its nodes is that release.
 
-If the Debian of the node image lacks that release, containers get its default one.
+If their Debian lacks that release, the nodes get its default one.
 """
 
 Ready = Callable[[str, int], Awaitable[str]]
@@ -124,3 +124,8 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
 
 BuildProgram = Callable[[str, dict[str, str]], Program]
 """A function that creates a node's program from the node's name and the IPv4 addresses of all nodes."""
+
+
+def name_default_java(package: str) -> str:
+    """Returns the Debian package that is like one of JRE, but has the default release."""
+    return re.sub(r"openjdk-\d+", "default", package)

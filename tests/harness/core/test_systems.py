@@ -753,4 +753,4 @@ def test_nats_refuses_a_setting_that_its_release_lacks(
 ) -> None:
     (tmp_path / "nats-server").write_text(program)
     database = DATABASES["nats"](release=str(tmp_path), sync_interval="always")
-    assert any("has no sync_interval" in each for each in problems_of(database)) is is_refused
+    assert any("sync_interval needs" in each for each in problems_of(database)) is is_refused

@@ -67,8 +67,9 @@ def test_the_path_does_not_replace_the_programs_of_packages(tmp_path: Path) -> N
 
 
 @pytest.mark.nightly
-def test_a_package_of_java_replaces_the_java_of_this_machine(tmp_path: Path) -> None:
-    plugin = f"{PLAIN}    packages = ('openjdk-17-jre-headless',)"
+@pytest.mark.parametrize("release", [17, 8])  # Debian 12 lacks Java 8, and its default is 17
+def test_a_package_of_java_replaces_the_java_of_this_machine(release: int, tmp_path: Path) -> None:
+    plugin = f"{PLAIN}    packages = ('openjdk-{release}-jre-headless',)"
     log, _ = run(tmp_path, plugin, "command -v java; readlink $(command -v java)")
     assert "/java-17-openjdk-amd64/bin/java" in log
 
