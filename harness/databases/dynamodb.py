@@ -17,8 +17,13 @@ TABLE = "sunder"
 
 # This server handles one request at a time, because moto holds no lock between checking a condition and writing. With
 # concurrent requests, two clients could both find that the condition holds, and both write.
-SERVER = """import threading
+# The node's Python may be another version than the one that moto was installed for, so it cannot load compiled packages.
+# moto imports only one of them, cryptography, and uses it only for other services.
+SERVER = """import sys, threading
 from io import BytesIO
+from unittest.mock import Mock
+
+sys.modules["cryptography"] = sys.modules["cryptography.hazmat.backends"] = Mock()
 from moto.server import DomainDispatcherApplication, create_backend_app
 from werkzeug.serving import run_simple
 
@@ -49,7 +54,7 @@ SESSION, CREATING = boto3.session.Session(), threading.Lock()
 
 class Dynamodb(Service):
     emulator = f"PYTHONPATH={FOLDER} exec python3 server.py"
-    install = "run `pip install 'moto[server,dynamodb]'`"
+    install = "run `pip install 'sunder-db[dynamodb]'`"
     guarantees = dict.fromkeys(("append", "wr", "long-fork"), "serializable")
 
     def emulator_folder(self):
