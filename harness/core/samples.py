@@ -34,10 +34,17 @@ class Sample(msgspec.Struct, frozen=True):
     """The value of each series, by its name, such as `name{label="value"}`."""
 
 
-def parse_metrics(page: bytes) -> dict[str, float]:
-    """Reads a page in Prometheus' text format. Ignores timestamps, NaN values and invalid lines.
+class _StoredSample(msgspec.Struct):
+    time: int
+    node: str
+    values: dict[str, float | None] | None
+    """Saved runs may have null for an infinite value."""
 
-    >>> parse_metrics(b'# TYPE a gauge\\na{b="c d"} 2\\ne NaN\\nf_total 1.5e3\\n')
+
+def parse_metrics(page: bytes) -> dict[str, float]:
+    """Reads a page in Prometheus' text format. Ignores timestamps, invalid lines, and values that are not finite.
+
+    >>> parse_metrics(b'# TYPE a gauge\\na{b="c d"} 2\\ne NaN\\ng +Inf\\nf_total 1.5e3\\n')
     {'a{b="c d"}': 2.0, 'f_total': 1500.0}
     """
     values: dict[str, float] = {}
@@ -53,7 +60,7 @@ def parse_metrics(page: bytes) -> dict[str, float]:
                     series, value, _ = _parse_line(line)
             except ValueError:
                 continue
-            if not math.isnan(value):
+            if math.isfinite(value):
                 values[series] = value
     return values
 
@@ -125,7 +132,7 @@ def read_samples(path: Path, wanted: Callable[[str], bool] = bool) -> list[Sampl
 
     Raises UsageError if the file is damaged, and OSError if it is no ordinary file.
     """
-    decode, found, kept = msgspec.json.Decoder(Sample).decode, list[Sample](), 0
+    decode, found, kept = msgspec.json.Decoder(_StoredSample).decode, list[Sample](), 0
     with limits.regular(path, follow_links=False) as file:
         while (line := file.readline(LINE_BYTES_MAX)).endswith(b"\n") or len(line) == LINE_BYTES_MAX:
             try:
@@ -134,8 +141,9 @@ def read_samples(path: Path, wanted: Callable[[str], bool] = bool) -> list[Sampl
                 raise UsageError(
                     f"{path} is damaged ({problem}): use an undamaged copy, or delete the file"
                 ) from None
-            values = sample.values and {intern(name): v for name, v in sample.values.items() if wanted(name)}
-            found.append(Sample(sample.time, sample.node, values))
-            if (kept := kept + 1 + len(values or ())) > VALUES_MAX:
+            stored = (sample.values or {}).items()
+            values = {intern(name): v for name, v in stored if v is not None and wanted(name)}
+            found.append(Sample(sample.time, sample.node, None if sample.values is None else values))
+            if (kept := kept + 1 + len(values)) > VALUES_MAX:
                 break
     return found

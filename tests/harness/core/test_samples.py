@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from pathlib import Path
 
 import pytest
@@ -55,7 +54,7 @@ def test_samples_can_be_read_back_and_an_incomplete_line_is_ignored(tmp_path: Pa
     [
         ('a{b="c"} 2 1700000000000\nd 3 1700000000000', {'a{b="c"}': 2, "d": 3}),
         ('a{b="c d"}\t2\nd\t3\t1700000000000\ne 4\t1700000000000', {'a{b="c d"}': 2, "d": 3, "e": 4}),
-        ('  a{z="1", b="2",}   2  \r\n  # a remark\r\nd +Inf\r\n', {'a{z="1",b="2"}': 2, "d": math.inf}),
+        ('  a{z="1", b="2",}   2  \r\n  # a remark\r\nd +Inf\r\n', {'a{z="1",b="2"}': 2}),
         (r'a{b="\"} 1 \\ \n"} 2', {r'a{b="\"} 1 \\ \n"}': 2}),
         ("# TYPE a counter\na 2\n# TYPE b_total counter\nb_total 3", {"a": 2, "b_total": 3}),
         ('a_total 2 # {trace="x"} 7\n# EOF', {"a_total": 2}),
@@ -71,3 +70,8 @@ def test_the_slow_parser_reads_each_series_only_once(monkeypatch: pytest.MonkeyP
     assert samples.parse_metrics(b'a{b="c"} 1\n') == {'a{b="c"}': 1}
     monkeypatch.delattr("prometheus_client.parser.text_string_to_metric_families")
     assert samples.parse_metrics(b'a{b="c"} 2\n') == {'a{b="c"}': 2}
+
+
+def test_a_saved_run_with_an_infinite_value_opens(tmp_path):
+    (file := tmp_path / "metrics.jsonl").write_text('{"time":1,"node":"n1","values":{"a":null,"b":2}}\n')
+    assert samples.read_samples(file) == [Sample(1, "n1", {"b": 2})]
