@@ -54,7 +54,10 @@ DEPTH_MAX = 100
 
 GUESSES_MAX = 20
 """The maximum number of attempts in which the search assumes a stricter order than the level requires. This assumption
-usually saves time."""
+usually saves time. Once the guarantee is refuted, other levels get REFUTED_SHARE of these attempts, but at least
+GUESSES_MIN."""
+
+GUESSES_MIN = 2
 
 ASSUMING_MIN = 1_000
 """The search assumes a stricter order (see GUESSES_MAX) only if the history has at least this many transactions."""
@@ -123,10 +126,13 @@ def impossible(
             if len(contradictory):
                 left, some = contradictory, uses.within(contradictory, group)
         known_proofs: list[Any] = [np.searchsorted(left, p) for p in proofs.values() if among(p, left).all()]
-        context = copy_context()
-        if guaranteed in known or guaranteed in proofs:
+        context, is_refuted = copy_context(), guaranteed in known or guaranteed in proofs
+        if is_refuted:
             context.run(patience.set, patience.get() * REFUTED_SHARE)
-        found = context.run(decide, some, RULES[level], timed=timed, fast=fast, proofs=known_proofs)
+        is_thorough = (needed and not is_refuted) or patience.get() > 1
+        found = context.run(
+            decide, some, RULES[level], timed=timed, fast=fast, proofs=known_proofs, is_thorough=is_thorough
+        )
         if found.possible is None:
             unknown.append(level)
         elif found.possible:
@@ -150,7 +156,9 @@ def _contradictory(uses: Uses, *, timed: bool, fast: bool) -> tuple[Ints, Ints]:
     return known.adding(known.after(*uses.replaced.T), known.before(*uses.missed.T)).groups()
 
 
-def decide(uses: Uses, rule: Rule, *, timed: bool, fast: bool, proofs: Sequence[Ints]) -> Decision:
+def decide(
+    uses: Uses, rule: Rule, *, timed: bool, fast: bool, proofs: Sequence[Ints], is_thorough: bool
+) -> Decision:
     """Decides whether a history is possible at one isolation level.
 
     `proofs` lists groups of transactions that have no valid order at some stronger level.
@@ -158,6 +166,7 @@ def decide(uses: Uses, rule: Rule, *, timed: bool, fast: bool, proofs: Sequence[
     In histories of registers, the order of the writes is unknown. Most transactions respect a stricter order than the
     level requires, such as real time. So the search first assumes this stricter order, which settles the order of most
     writes. If some transactions contradict the assumption, the search is repeated without assuming it for them.
+    A search of a large history without any assumption may take minutes, so it needs `is_thorough`.
     """
     for proof in proofs:
         if search(uses.only(proof), rule).possible is False:
@@ -184,7 +193,9 @@ def decide(uses: Uses, rule: Rule, *, timed: bool, fast: bool, proofs: Sequence[
         ):
             return Decision(True)
     needed = rule.sees in ("older", "everything") and rule.order != order and not uses.lists
-    for _ in range(GUESSES_MAX if needed and len(exempt) >= ASSUMING_MIN else 0):
+    if not needed or len(exempt) < ASSUMING_MIN:
+        return search(uses, rule, fast=fast)
+    for _ in range(max(GUESSES_MIN, int(GUESSES_MAX * min(patience.get(), 1)))):
         answer = search(uses, rule, fast=fast, assumed=(order, ~exempt))
         if answer.possible is None:
             break
@@ -194,7 +205,8 @@ def decide(uses: Uses, rule: Rule, *, timed: bool, fast: bool, proofs: Sequence[
         if alone.possible is False:
             return Decision(False, answer.proof[alone.proof])
         exempt[answer.proof] = True
-    return search(uses, rule, fast=fast)
+        exempt[np.setdiff1d(answer.in_cycles, uses.writer)] = True  # one stale replica has many readers
+    return search(uses, rule, fast=fast) if is_thorough else Decision(None)
 
 
 def search(uses: Uses, rule: Rule, *, fast: bool = False, assumed: tuple[Order, Any] = ("", ())) -> Decision:

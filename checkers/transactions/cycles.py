@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from itertools import chain
 from typing import Any
@@ -57,9 +58,13 @@ class Cycle(msgspec.Struct, frozen=True):
 
 def _components(nodes: Collection[int], following: Callable[[int], Iterable[int]]) -> dict[int, int]:
     """Returns the group of each node that is part of a cycle. The nodes of a group can all reach each other."""
+    successors = {a: [*following(a)] for a in nodes}
+    with suppress(CycleError):  # most graphs have no cycle, and this shows it faster
+        TopologicalSorter(successors).prepare()
+        return {}
     import networkx  # noqa: PLC0415  loading it takes time, and few histories need it
 
-    graph = networkx.DiGraph((a, b) for a in nodes for b in following(a))
+    graph = networkx.DiGraph(successors)
     groups = sorted(
         sorted(group) for group in networkx.strongly_connected_components(graph) if len(group) > 1
     )
@@ -67,14 +72,9 @@ def _components(nodes: Collection[int], following: Callable[[int], Iterable[int]
 
 
 def _in_cycles(edges: Edges, nodes: Iterable[int]) -> set[int]:
-    """Returns the nodes that are part of a cycle. This is fast for most histories, because they have no cycles."""
+    """Returns the nodes that are part of a cycle."""
     inside = set(nodes)
-    following = {a: [b for b in edges.get(a, ()) if b in inside] for a in inside}
-    try:
-        TopologicalSorter(following).prepare()
-    except CycleError:
-        return set(_components(inside, following.__getitem__))
-    return set()
+    return set(_components(inside, lambda a: [b for b in edges.get(a, ()) if b in inside]))
 
 
 class Search:
@@ -89,11 +89,13 @@ class Search:
         self._nodes = nodes
         self._after: tuple[Kind, ...] = ("ww", "wr", *((order,) if order else ()))
         self._order: Kind | None = order
+        self._kinds = {
+            a: [(b, {each.kind for each in why}) for b, why in edges.get(a, {}).items() if b in nodes]
+            for a in nodes
+        }
 
-    def _next(self, a: int, kinds: tuple[Kind, ...]) -> Iterator[int]:
-        for b, why in self._edges.get(a, {}).items():
-            if b in self._nodes and any(each.kind in kinds for each in why):
-                yield b
+    def _next(self, a: int, kinds: tuple[Kind, ...]) -> list[int]:
+        return [b for b, own in self._kinds[a] if not own.isdisjoint(kinds)]
 
     def _all(self, kind: Kind) -> list[tuple[int, int]]:
         return [(a, b) for a in sorted(self._nodes) for b in self._next(a, (kind,))]
@@ -154,8 +156,8 @@ class Search:
                 path = [c] if c == a else _path(c, a, lambda n: self._next(n, every), limit)
                 if path and (best is None or len(path) + 1 < len(best)):
                     best = [a, b, *path[:-1]]
-                if best is not None and len(best) == 2:
-                    break
+            if best is not None and len(best) == 2:
+                break
         return (
             None if best is None else self._cycle("G2-item", best, [("rw",), ("rw",), *[every] * len(best)])
         )

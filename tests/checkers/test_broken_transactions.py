@@ -9,7 +9,7 @@ from two_paths import kernels_judge_every_history
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.running import run_checker
 from sunder.checkers.search import patience
-from sunder.checkers.transactions import dependencies, search, selection
+from sunder.checkers.transactions import arbitration, dependencies, search, selection
 from sunder.checkers.verdict import Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op
@@ -50,6 +50,47 @@ def test_more_time_decides_the_weaker_levels():
 def test_a_level_that_allows_all_these_anomalies_is_judged_by_the_whole_history():
     verdict = run_checker("transactions", make_history("serializable", transactions=70))
     assert verdict.valid is Valid.VALID and "only the first" not in verdict.evidence["summary"]
+
+
+def make_stale_registers(level, *, readers_write):
+    """One client writes each of 60 keys, and then finds it empty. Its readers may also write keys of their own."""
+    events = []
+    for key in range(60):
+        for steps in ([["w", key, 1]], [["r", key, None], *([["w", -1 - key, 1]] if readers_write else [])]):
+            events += [Op(0, "invoke", "txn", None, steps), Op(0, "ok", "txn", None, steps)]
+    return History(Header(guarantees={"transactions": level}), events)
+
+
+@pytest.fixture
+def slow_searches(monkeypatch):
+    """Lists the searches for an order of the whole history that assume nothing. They may take minutes."""
+    found, original = [], arbitration.search
+
+    def spy(uses, rule, **options):
+        if len(uses.invoked) == 120 and rule.sees in ("older", "everything") and "assumed" not in options:
+            found.append(rule)
+        return original(uses, rule, **options)
+
+    monkeypatch.setattr(arbitration, "ASSUMING_MIN", 100)
+    monkeypatch.setattr(arbitration, "search", spy)
+    return found
+
+
+def test_the_many_readers_of_a_stale_replica_need_no_slow_search(slow_searches):
+    verdict = run_checker("transactions", make_stale_registers("serializable", readers_write=False))
+    assert (verdict.valid, slow_searches) == (Valid.VALID, [])
+
+
+@pytest.mark.parametrize("level, valid", [("causal", Valid.INVALID), ("read-committed", Valid.VALID)])
+def test_no_slow_search_for_another_level_delays_the_verdict(level, valid, slow_searches):
+    verdict = run_checker("transactions", make_stale_registers(level, readers_write=True))
+    assert (verdict.valid, slow_searches) == (valid, [])
+    assert "undecided at" in verdict.evidence["summary"]
+
+
+def test_the_guaranteed_level_gets_the_slow_search(slow_searches):
+    verdict = run_checker("transactions", make_stale_registers("serializable", readers_write=True))
+    assert verdict.valid is Valid.VALID and slow_searches
 
 
 @pytest.mark.slow
