@@ -24,7 +24,7 @@ from sunder.harness.worlds.nodes.program import CODE, FOLDER, JARS, JRE, SITE, n
 from sunder.harness.worlds.nodes.programs import PATH, PROGRAMS
 from sunder.lockstep import BYTECODE, Command, Mount, mount_machine
 
-FORMAT = 3
+FORMAT = 4
 """Increase this if packages are unpacked in another way, so that the cache gets new layers."""
 INSTALLED = Path("/var/lib/dpkg/status")
 FIRST_USER = 900
@@ -161,7 +161,8 @@ def _replace_missing_java(package: str) -> str:
 
 
 def _unpack_debian(packages: Sequence[str], downloads: Path, files: Path) -> Layer:
-    installed = limits.output(limits.DOWNLOAD_S, ["dpkg-query", "--show", *packages]).stdout
+    fields = r"--showformat=${Package}\t${Version}\n"  # by default, some names end with their architecture
+    installed = limits.output(limits.DOWNLOAD_S, ["dpkg-query", "--show", fields, *packages]).stdout
     plan = _run("apt-get", "install", "--simulate", "--no-upgrade", "--no-install-recommends", *packages)
     missing = dict(re.findall(r"(?m)^Inst (\S+) (?:\[\S+] )?\((\S+)", plan))
     if missing:
