@@ -64,7 +64,7 @@ def _components(nodes: Collection[int], following: Callable[[int], Iterable[int]
         return {}
     import networkx  # noqa: PLC0415  loading it takes time, and few histories need it
 
-    graph = networkx.DiGraph(successors)
+    graph = networkx.DiGraph((a, b) for a, each in successors.items() for b in each)
     groups = sorted(
         sorted(group) for group in networkx.strongly_connected_components(graph) if len(group) > 1
     )
