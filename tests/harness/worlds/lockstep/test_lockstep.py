@@ -487,8 +487,8 @@ continue
 break keep main.(*Disk).Keep
 condition keep record.Key == "k1"
 continue
-next
 print record.Key
+next
 """
 
 
@@ -500,6 +500,7 @@ def test_dlv_follows_the_go_example_through_a_restart_and_changes_nothing(tmp_pa
     sunder("run --plugin sunder.yaml --seed 1 --time 3s --keys 2 --no-dense --faults faults.yaml", place)
     printed = sunder("debug runs/latest n1@0.1s --plugin sunder.yaml --script script", place)
     assert re.search(r'(?s)kv starts on n1.*> \[Breakpoint 1\] main.OpenDisk.*\[keep\].*\n"k1"\n', printed)
+    assert "> main.(*Disk).Keep()" in printed.partition('\n"k1"\n')[2]  # the step
     assert "the same as the run, byte for byte" in printed
 
 
