@@ -49,9 +49,8 @@ def plan_on_machine(
     site = _mount_site() if Path(python).resolve() == own_python and not packages else []
     mounts, links = mount_machine([*folders, *user_programs.list_folders(programs.values())], layer.folder)
     program_links, scripts = user_programs.plan_folder(programs)
-    for release in filter(
-        None, map(JRE.fullmatch, layer.software)
-    ):  # this machine's `java` may be another one
+    # This machine's `java` may be another one.
+    for release in filter(None, map(JRE.fullmatch, layer.software)):
         program_links[f"{PROGRAMS}/java"] = f"/usr/lib/jvm/java-{release[1]}-openjdk-amd64/bin/java"
     environment = {
         "PATH": f"{PROGRAMS}:{PATH}",
