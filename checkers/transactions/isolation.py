@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Collection
+from contextvars import copy_context
 from functools import partial
 from typing import Literal
 
@@ -14,8 +15,8 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.search import patience
 from sunder.checkers.transactions import dependencies, durability, explanation, registers, search
 from sunder.checkers.transactions.selection import Selection, select, select_all
-from sunder.checkers.verdict import Checker, Valid, Verdict, conclude
-from sunder.history.history import History
+from sunder.checkers.verdict import Checker, OverBudget, Valid, Verdict, conclude
+from sunder.history.history import History, TooLarge
 
 SAMPLED = "; only the first of very many anomalies were examined (a --time above the default examines all)"
 
@@ -40,7 +41,21 @@ class Transactions(Checker):
     sorts_anomalies = True
 
     def check(self, history: History) -> Verdict:
-        return self._judge_history(history, levels.read_guarantee(history))
+        """Searches longer only after the usual search, so that a higher `--time` cannot lose a verdict."""
+        guarantee, context = levels.read_guarantee(history), copy_context()
+        context.run(patience.set, min(patience.get(), 1))
+        usual = context.run(self._judge_history, history, guarantee)
+        decided = {*usual.evidence["possible"], *usual.evidence["ruled_out"]}
+        if patience.get() <= 1 or (
+            usual.valid is Valid.VALID and decided.issuperset(_list_levels(guarantee))
+        ):
+            return usual
+        try:
+            return self._judge_history(history, guarantee)
+        except (OverBudget, TooLarge, MemoryError):
+            if usual.valid is Valid.UNKNOWN:
+                raise
+            return usual
 
     def _judge_history(self, history: History, guarantee: levels.Guarantee) -> Verdict:
         """First tries a quick search, which may leave out parts of a badly broken history."""
@@ -104,8 +119,7 @@ class Transactions(Checker):
             *(explanation.direct(f, found) for f in more if f.name in wrong),
         ]
         anomalies.sort(key=lambda a: (explanation.rank(a.kind), len(a.witness)))
-        judged = (name for name in LEVELS if guarantee.timed or name not in levels.NEED_TIMES)
-        possible = [name for name in judged if name not in (*out, *unknown)]
+        possible = [name for name in _list_levels(guarantee) if name not in (*out, *unknown)]
         evidence = {
             "summary": explanation.levels(possible, out, unknown)
             + (SAMPLED if is_sample else "")
@@ -130,6 +144,10 @@ class Transactions(Checker):
             evidence=evidence,
             scope=scope,
         )
+
+
+def _list_levels(guarantee: levels.Guarantee) -> list[str]:
+    return [name for name in LEVELS if guarantee.timed or name not in levels.NEED_TIMES]
 
 
 def _select(history: History, guarantee: levels.Guarantee, *, is_quick: bool) -> Selection:

@@ -9,8 +9,8 @@ from two_paths import kernels_judge_every_history
 from sunder.checkers.isolation_levels import LEVELS
 from sunder.checkers.running import run_checker
 from sunder.checkers.search import patience
-from sunder.checkers.transactions import arbitration, dependencies, search, selection
-from sunder.checkers.verdict import Valid
+from sunder.checkers.transactions import arbitration, dependencies, isolation, search, selection
+from sunder.checkers.verdict import OverBudget, Valid
 from sunder.history.history import History
 from sunder.history.op import Header, Op
 
@@ -45,6 +45,19 @@ def test_the_first_anomalies_give_the_verdict_and_leave_the_weaker_levels_undeci
 def test_more_time_decides_the_weaker_levels():
     verdict = judge_patiently(make_history("strict-serializable", transactions=70))
     assert verdict.valid is Valid.INVALID and "serializable" in verdict.evidence["possible"]
+
+
+@pytest.mark.parametrize("problem", [OverBudget, MemoryError])
+def test_a_longer_search_that_runs_out_keeps_the_violation(problem, monkeypatch):
+    select = isolation._select
+
+    def run_out(*arguments, **options):
+        if patience.get() > 1:
+            raise problem
+        return select(*arguments, **options)
+
+    monkeypatch.setattr(isolation, "_select", run_out)
+    assert judge_patiently(make_history("strict-serializable")).valid is Valid.INVALID
 
 
 def test_a_level_that_allows_all_these_anomalies_is_judged_by_the_whole_history():
