@@ -179,6 +179,7 @@ NIGHT = (
     Part(
         "suites",
         "tests of Go and CPython pass in lockstep as on Linux",
+        needs="suites",
         commands=('python .ci/suites.py "$CI_FOLDER/suites"',),
     ),
 )

@@ -1,7 +1,7 @@
-"""Runs the tests of the installed Go and CPython through `sunder exec`, and compares them with Linux.
+"""Runs the tests of the installed Go and of Debian's CPython through `sunder exec`, and compares them with Linux.
 
 Only tests that pass on Linux run in lockstep. It fails if too few of them pass, if one hangs or crashes the supervisor,
-or if suite-differences.toml lacks a difference. It needs root, and a Python with its package `test`.
+or if suite-differences.toml lacks a difference. It needs root, and `.ci/install suites`.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import json
 import os
-import platform
 import re
 import select
 import subprocess
@@ -26,7 +25,8 @@ from typing import NamedTuple
 from sunder.harness.common import exits
 
 HERE = Path(__file__).resolve().parent
-PYTHON = os.path.realpath(sys.executable)
+PYTHON = os.path.realpath("/usr/bin/python3")
+"""Debian has a package with the tests of its Python. Most other builds leave them out."""
 
 GO = "internal/poll net net/http os os/exec os/signal path/filepath sync syscall time"
 CPYTHON = """epoll fcntl fileio glob mmap os pathlib poll posix resource select selectors shutil signal socket
@@ -69,7 +69,7 @@ def ask_go(variable: str) -> str:
 def prepare(suite: str, work: Path) -> tuple[Path, list[str]]:
     """Returns the folder for the files of a suite, and the command that runs its tests."""
     language, name = suite.split(":")
-    version = ask_go("GOVERSION") if language == "go" else f"python{platform.python_version()}"
+    version = ask_go("GOVERSION") if language == "go" else Path(PYTHON).name
     (folder := work / version / name).mkdir(parents=True, exist_ok=True)
     target, current = name, "/var/tmp"
     if language == "go":
