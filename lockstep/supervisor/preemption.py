@@ -36,6 +36,9 @@ MAZE_NS, MAZE_NEW_SHARE = 5_000_000_000, 0.2
 REVEALING = (b"\x0f\x05", b"\x9c", b"\xcc")
 """`syscall` and `pushf` would show the program that it is stepped, and a breakpoint would look like a step."""
 
+State = tuple[int, ...]
+"""The registers of a thread."""
+
 
 def walk(thread: Thread, instructions: int) -> int:
     """Executes this many instructions. Returns PREEMPTED, or UNDECIDED if a system call comes first."""
@@ -69,23 +72,38 @@ def examine(thread: Thread) -> int:
 
 def _examine_cycle(thread: Thread) -> int:
     """Finds a loop in which the registers and the memory repeat, and leaves the thread in its least state."""
-    seen: list[tuple[int, ...]] = []
     end_ns = process_time_ns() + thread.tracer.computed_ns * SEARCH_SHARE
-    while len(seen) < 2 or seen[-1] != seen[0]:
-        if len(seen) > CYCLE_MIN and process_time_ns() > end_ns:
+    first = list[State]()
+    if (status := _walk_until_repeated(thread, first, CYCLE_MIN, end_ns)) != STEPPED:
+        return status
+    # Registers alone repeat in many ordinary loops. They also repeat within a cycle, if an inner loop counts in memory.
+    cycle, memory = list[State](), _hash_pages(thread)
+    while True:
+        if (status := _walk_until_repeated(thread, cycle, len(first) + CYCLE_MIN, end_ns)) != STEPPED:
+            return status
+        if _hash_pages(thread) == memory:
+            break
+        if process_time_ns() > end_ns:
             return UNDECIDED
+    least = min(cycle)
+    starts = [at for at, each in enumerate(cycle) if each == least]
+    start = min(starts, key=lambda at: cycle[at:] + cycle[:at])
+    if any(cycle[at:] + cycle[:at] == cycle for at in (each - starts[0] for each in starts[1:])):
+        return UNDECIDED  # only the memory tells its parts apart, so it has no fixed place
+    status = walk(thread, 1 + start)
+    return CYCLING if status == PREEMPTED else status
+
+
+def _walk_until_repeated(thread: Thread, states: list[State], steps_min: int, end_ns: float) -> int:
+    """Steps until the registers are as now, and appends each state. Returns STEPPED if that has happened in time."""
+    first, length_min = read_state(thread), len(states) + steps_min
+    while len(states) <= length_min or process_time_ns() <= end_ns:
         if (status := _step(thread)) != STEPPED:
             return status
-        seen.append(read_state(thread))
-    memory = _hash_pages(thread)  # registers alone repeat in many ordinary loops
-    if (status := walk(thread, len(seen) - 1)) != PREEMPTED:
-        return status
-    if _hash_pages(thread) != memory or read_state(thread) != seen[0]:
-        return UNDECIDED
-    cycle, least = seen[:-1], min(seen)
-    starts = [at for at, each in enumerate(cycle) if each == least]  # their memory may differ
-    status = walk(thread, min(starts, key=lambda at: cycle[at:] + cycle[:at]))
-    return CYCLING if status == PREEMPTED else status
+        states.append(read_state(thread))
+        if states[-1] == first:
+            return STEPPED
+    return UNDECIDED
 
 
 def _examine_counting(thread: Thread, *, is_still: bool) -> int:
@@ -146,7 +164,7 @@ def _step(thread: Thread) -> int:
     return status
 
 
-def read_state(thread: Thread) -> tuple[int, ...]:
+def read_state(thread: Thread) -> State:
     registers = thread.registers[:]
     registers[NUMBER], registers[FLAGS] = 0, registers[FLAGS] & ARITHMETIC_FLAGS
     return tuple(registers)

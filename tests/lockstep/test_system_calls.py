@@ -45,6 +45,11 @@ int main() {
 }
 """
 
+COUNTING_IN_MEMORY = """
+int count;
+int main() { for (;;) { count = 100; asm volatile("1: decl %0; jnz 1b" : "+m"(count)); } }
+"""
+
 
 def test_each_scene_sees_the_same_as_on_the_real_kernel(capfd: pytest.CaptureFixture[str]) -> None:
     real = subprocess.run(
@@ -212,6 +217,13 @@ def test_the_watchdog_never_counts_the_time_of_one_thread_for_another(
 def test_a_thread_that_waits_in_a_loop_lets_others_run(tmp_path: Path) -> None:
     subprocess.run(["cc", "-O1", "-xc", "-", "-o", tmp_path / "spin"], input=SPINNING, text=True, check=True)
     assert supervise(tmp_path / "spin").status == 7
+
+
+def test_a_cycle_is_proved_although_its_inner_loop_repeats_the_registers(tmp_path: Path) -> None:
+    subprocess.run(
+        ["cc", "-xc", "-", "-o", tmp_path / "spin"], input=COUNTING_IN_MEMORY, text=True, check=True
+    )
+    assert supervise(tmp_path / "spin").refusal.endswith("waits for ever, as all other threads do")
 
 
 @pytest.mark.parametrize(
