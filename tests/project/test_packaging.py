@@ -140,9 +140,10 @@ def test_the_packages_are_complete_and_hold_no_unreported_bug(built: Path) -> No
         page
         for file in built.glob("installed/sunder/**/*")
         if file.suffix in (".py", ".yaml", ".txt", ".js")
-        for page in re.findall(r"`sunder docs ([^`]+)`", file.read_text("utf-8"))
+        for text in re.findall(r"`sunder docs ([^`]+)`", file.read_text("utf-8"))
+        for page in re.findall(r"'([^']+)'", text) or [text]  # an f-string may choose between pages
     }
-    assert {"ssh", "your-database"} <= named
+    assert {"leaderless", "ssh", "your-database"} <= named
     for page in named:
         assert list(built.glob(f"installed/sunder/docs/*/{page}.md")), f"`sunder docs {page}` fails"
     shown = run_installed("docs ssh", built)
