@@ -7,7 +7,7 @@ import msgspec
 CONCERN = "concern"
 """The name of the observation."""
 
-ConcernKind = Literal["intact", "storage", "giving-up"]
+ConcernKind = Literal["intact", "storage", "giving-up", "instrument"]
 
 
 class Concern(msgspec.Struct, frozen=True, omit_defaults=True):

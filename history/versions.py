@@ -46,12 +46,12 @@ class Stamp(msgspec.Struct):
 
 HISTORY = Format("history", 1)
 SCHEDULE = Format("schedule", 1)
-RESULTS = Format("result", 2, oldest=2)
+RESULTS = Format("result", 3, oldest=2)
 RUN = Format("run folder", 2)
 """Covers the files of a run that have no version of their own, and its capsule. environment.json has the number."""
 CAPTURE = Format("capture", 2)
 NEEDS = Format("experiment", 2)
 STACKS = Format("stack", 1)
 ATTEMPTS = Format("attempt", 2)
-CAMPAIGN_LOG = Format("campaign log", 3)
+CAMPAIGN_LOG = Format("campaign log", 4)
 NOTES = Format("note", 2)

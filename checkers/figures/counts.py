@@ -10,7 +10,7 @@ from typing import Annotated, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.figures.convergence import Agreement
 from sunder.checkers.health.digests import Catchup
 
 Count = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
@@ -100,18 +100,12 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     convergence: Agreement | None = None
     """The time after the slowest heal, with the bounds of all heals."""
     diverged: bool = False
-    """Whether an anomaly shows that the replicas differ for good. `convergence` then has only what was measured."""
+    """Whether an anomaly shows that the replicas still differed when their time was over."""
     members: dict[str, Annotated[list[Catchup], msgspec.Meta(min_length=1)]] = {}
     """How each member caught up with the others, in each comparison of their digests."""
     reads: ReadCounts | None = None
     hints_max: Count | None = None
     """The most hints that one node was seen to keep at a time."""
-
-    @property
-    def unrefuted_convergence(self) -> Agreement | None:
-        """The convergence time, unless the replicas seemed to agree although they have diverged."""
-        time = self.convergence
-        return None if time and time.seconds is not None and self.diverged else time
 
 
 NOTHING_MEASURED = Figures()

@@ -7,10 +7,10 @@ from typing import Any, TypeVar
 from msgspec.structs import replace
 
 from sunder.checkers.figures.account import accounts_of
+from sunder.checkers.figures.convergence import Agreement, doubt, read_agreement, refute
 from sunder.checkers.figures.counts import Fate, Figures, ReadCounts, SiblingCounts, WriteCounts, add_counts
 from sunder.checkers.figures.elements import list_element_fates
 from sunder.checkers.figures.plain import plain_accounts_of
-from sunder.checkers.health.agreement import Agreement, read_agreement
 from sunder.checkers.health.digests import read_catchups
 from sunder.checkers.health.restore import timelines
 from sunder.checkers.registers.overwrites import WRITES, get_found_value, is_plain
@@ -19,6 +19,9 @@ from sunder.history.history import History, Malformed, TooLarge, Undecidable, ge
 from sunder.timeline.operations import get_written_value
 
 T = TypeVar("T")
+
+DIVERGED = ("diverged", "digests-differ", "other-position")
+"""The kinds of anomaly which show that replicas still differed when their time was over."""
 
 Verdicts = Mapping[str, Verdict]
 """The verdicts on a history, by checker. They say which figures apply to it."""
@@ -65,17 +68,21 @@ def measure_convergence(history: History, verdicts: Verdicts) -> Figures:
     compared = [verdicts[name] for name in ("convergence", "digests") if name in verdicts]
     time = _unless_undecidable(lambda: read_agreement(history)) if "convergence" in verdicts else None
     members = _unless_undecidable(lambda: read_catchups(history)) if "digests" in verdicts else None
-    return Figures(
-        convergence=time if time and not _lacks_node(time, verdicts) else None,
-        diverged=any(anomaly.kind != "slow" for each in compared for anomaly in each.anomalies),
-        members=members or {},
-    )
+    if diverged := next((each for v in compared for each in v.anomalies if each.kind in DIVERGED), None):
+        is_about_key = diverged.checker == "convergence" and diverged.key is not None
+        time = refute(time, f"they differ on {diverged.key}" if is_about_key else "their digests differ")
+    elif time and (reason := _find_doubt(time, verdicts)):
+        time = doubt(time, reason)
+    return Figures(convergence=time, diverged=diverged is not None, members=members or {})
 
 
-def _lacks_node(time: Agreement, verdicts: Verdicts) -> bool:
-    """Whether the replicas agreed only because a node was missing from the comparison."""
-    has_failed = any(verdicts[name].fails for name in ("crashes", "availability") if name in verdicts)
-    return has_failed and time.seconds is not None
+def _find_doubt(time: Agreement, verdicts: Verdicts) -> str:
+    """Says why the measurements of the convergence time prove nothing, or returns ""."""
+    if any(verdicts[name].fails for name in ("crashes", "availability") if name in verdicts):
+        return "a node had failed, and may be missing from the comparison" if time.seconds is not None else ""
+    proving = ("convergence", "digests") if time.source == "digests" else ("convergence",)
+    relied = (verdicts[name] for name in proving if name in verdicts)
+    return next((each.reason for each in relied if each.valid is Valid.UNKNOWN), "")
 
 
 def _unless_undecidable(compute: Callable[[], T]) -> T | None:

@@ -22,6 +22,7 @@ class Concerns(Checker):
         "intact": "acknowledged {} come back unchanged",
         "storage": "{} keeps all its data where disk faults reach it",
         "giving-up": "{} gives up after a file error only because of this error",
+        "instrument": "the client's method `{}` shows what single nodes store",
     }
     rank = (Kind("intact", "Damaged value"),)
     sorts_anomalies = True

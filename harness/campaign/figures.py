@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from math import ceil
 from statistics import fmean, median
 from typing import NamedTuple
 
 from sunder.checkers.figures.counts import add_counts
+from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import Convergence, Outcome, Totals
 from sunder.harness.campaign.significance import Change, make_spread
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.figures import format_share
+from sunder.history.plural import count
 
 CONVERGENCE, OUTAGE = "convergence", "the outage after "
 STALE_READS, SIBLINGS, HINTS = "stale reads", "siblings", "hint queue"
@@ -44,7 +46,9 @@ def _format_count(mean: float) -> str:
 
 
 _MEASURES = {
-    CONVERGENCE: Measure("slower convergence", "convergence takes {} on average", format_seconds, 0.1, 0.03),
+    CONVERGENCE: Measure(
+        "slower convergence", "replicas are seen to differ for {} on average", format_seconds, 0.1, 0.03
+    ),
     SIBLINGS: Measure("more siblings", "the most siblings in a job are {} on average", _format_count, 1, 1),
     STALE_READS: Measure(
         "more stale reads", "{} of a job's reads are stale on average", format_share, 0.02, 0.01, True
@@ -66,11 +70,16 @@ def find_measure(name: str) -> Measure:
 def measure_job(job: Outcome) -> dict[str, float]:
     """Returns the job's value for each measure that it has.
 
-    The rounds of a job share the choices of its seed, so they count once, with their mean. A round without agreement
-    counts with the job's longest time. In an invalid job it does not count, because that failure has its own entry.
+    The heals of a job share the choices of its seed, so they count once, with their mean. Each counts for as long as it was
+    followed. Otherwise, a change that makes heals so slow that the next fault interrupts them would look like a gain. In
+    an invalid job, replicas that never agreed do not count, because that failure has its own entry.
     """
-    slowest = job.convergence[1] if job.convergence and job.verdict is not Valid.INVALID else None
-    rounds = [time for each in job.rounds if (time := slowest if each is None else each) is not None]
+    ignored = (
+        (TimeOutcome.UNMEASURED, TimeOutcome.NEVER)
+        if job.verdict is Valid.INVALID
+        else (TimeOutcome.UNMEASURED,)
+    )
+    rounds = [each.seconds for each in job.rounds if each.outcome not in ignored]
     values = {
         CONVERGENCE: fmean(rounds) if rounds else None,
         STALE_READS: job.reads.stale_share if job.reads else None,
@@ -102,7 +111,7 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Totals:
         siblings=add_counts(job.siblings for job in jobs),
         reads=add_counts(job.reads for job in jobs),
         hints_max=max((job.hints_max for job in jobs if job.hints_max is not None), default=None),
-        compared_answers=any(job.compared_answers for job in jobs),
+        advice=next((job.advice for job in jobs if job.advice), ""),
         members=_sum_up_catchups([each for job in jobs for each in job.catchups]),
         convergence=_sum_up_rounds(jobs),
         outage_seconds=max((each for job in jobs for each in job.outages.values()), default=None),
@@ -114,18 +123,40 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Totals:
 
 
 def _sum_up_rounds(jobs: Sequence[Outcome]) -> Convergence | None:
-    """A round in which the replicas never agreed counts with the longest time that any job measured or waited."""
-    slowest = max((job.convergence[1] for job in jobs if job.convergence), default=0)
-    rounds = [slowest if each is None else each for job in jobs for each in job.rounds]
-    rounds = sorted(
-        [each for each in rounds if each] or rounds
-    )  # after most heals, no replica lacks anything
-    if not rounds:
+    times = [each for job in jobs for each in job.rounds]
+    if not times:
         return None
-    never, p99 = sum(job.rounds.count(None) for job in jobs), rounds[ceil(99 * len(rounds) / 100) - 1]
-    return Convergence(len(rounds), median(rounds), rounds[-1], never, p99)
+    counts = Counter(each.outcome for each in times)
+    longest = max(
+        (job.convergence for job in jobs if job.convergence), key=lambda each: each.rank, default=times[0]
+    )
+    uppers = sorted(each.upper for each in times if each.upper is not None)
+    uppers = [each for each in uppers if each] or uppers  # after most heals, no replica lacks anything
+    return Convergence(
+        rounds=len(uppers),
+        median_seconds=median(uppers) if uppers else None,
+        p99_seconds=uppers[ceil(99 * len(uppers) / 100) - 1] if uppers else None,
+        longest_seconds=longest.seconds,
+        outcome=longest.outcome,
+        never=counts[TimeOutcome.NEVER],
+        interrupted=counts[TimeOutcome.INTERRUPTED],
+        lost=counts[TimeOutcome.LOST],
+        unmeasured=counts[TimeOutcome.UNMEASURED],
+    )
 
 
 def _sum_up_catchups(catchups: Sequence[float | None]) -> Convergence | None:
-    times = [each for each in catchups if each is not None] or [0]
-    return Convergence(len(catchups), median(times), max(times), catchups.count(None)) if catchups else None
+    times, never = [each for each in catchups if each is not None] or [0], catchups.count(None)
+    outcome = TimeOutcome.NEVER if never else TimeOutcome.AGREED
+    return Convergence(len(catchups), median(times), max(times), never, outcome=outcome) if catchups else None
+
+
+def describe_exceptions(time: Convergence) -> list[str]:
+    """Counts the heals that have no ordinary time."""
+    found = (
+        time.never and f"the replicas never agreed after {count(time.never, 'heal')}",
+        time.lost and f"all replicas lacked a write after {count(time.lost, 'heal')}",
+        time.interrupted and f"the next fault interrupted {count(time.interrupted, 'heal')}",
+        time.unmeasured and f"not measured in {count(time.unmeasured, 'job')}",
+    )
+    return [each for each in found if each]

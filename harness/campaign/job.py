@@ -245,28 +245,14 @@ def _select_figures(asked: Settings, drawn: Settings, figures: Figures) -> Figur
 
 
 def _describe_figures(figures: Figures) -> dict[str, Any]:
-    """Returns the fields of an `Outcome` that have its figures.
-
-    If the next fault came before the replicas agreed, the heal counts with the time until that fault. Leaving it out
-    would bias the result, because slow heals are interrupted more often than quick ones.
-    """
+    """Returns the fields of an `Outcome` that have its figures."""
     catchups = (each.seconds for own in figures.members.values() for each in own if not each.is_silent)
     fields = {"writes": figures.writes, "siblings": figures.siblings, "catchups": tuple(catchups)}
     fields |= {"reads": figures.reads, "hints_max": figures.hints_max}
-    time = figures.convergence
-    # Replicas that neither agreed nor differed at last have no time, because some of them refused reads.
-    if time is None or (time.seconds is None and not time.curve[-1][1]):
-        return fields
-    longest = time.slower_cut_short.lower if time.slower_cut_short else time.seconds
-    rounds = (*(each.upper for each in time.rounds), *(each.lower for each in time.cut_short))
-    if figures.unrefuted_convergence is None:
-        longest, rounds = None, (*rounds, None)
-    return fields | {
-        "convergence": (False, time.watched_seconds) if longest is None else (True, longest),
-        "rounds": rounds,
-        "came_last": (time.slower_cut_short or time).came_last,
-        "compared_answers": time.source == "answers",
-    }
+    if time := figures.convergence:
+        fields |= {"convergence": time.time, "rounds": tuple(time.list_times())}
+        fields |= {"came_last": time.note, "advice": time.advice}
+    return fields
 
 
 def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:

@@ -266,12 +266,14 @@ def _decode(
 ) -> Any:
     version = msgspec.msgpack.decode(content, type=Stamp).version
     CAMPAIGN_LOG.check(version, NewerLog)
-    if version > 1:  # version 3 has only added to version 2
+    if version == CAMPAIGN_LOG.version:
         return decoder.decode(content)
     try:
         return msgspec.convert(migrate(msgspec.msgpack.decode(content, type=dict[str, Any])), decoder.type)
     except (TypeError, ValueError, LookupError, AttributeError) as problem:
-        raise msgspec.ValidationError(f"a record of version 1 cannot be converted: {problem}") from None
+        raise msgspec.ValidationError(
+            f"a record of version {version} cannot be converted: {problem}"
+        ) from None
 
 
 @contextmanager

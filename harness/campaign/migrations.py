@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.figures.convergence import NO_REPLICAS
+from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import Valid
 from sunder.harness.judging.migrations import migrate_failure, migrate_fingerprint
 from sunder.history.op import BUILT_IN
@@ -19,7 +21,38 @@ _OPTION = re.compile(r"([^=,]+)=(.*?)(?:,(?=[^=,]+=)|$)")
 
 
 def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
-    """Returns a record of version 1 in today's form. Its `type` is the name of its class in records.py."""
+    """Returns a record of an earlier version in today's form. Its `type` is the name of its class in records.py."""
+    if record.get("version", 1) == 1:
+        record = _convert_first_version(record)
+    _convert_times(record)
+    return record
+
+
+def _convert_times(record: dict[str, Any]) -> None:
+    """A convergence time was a bare number. Only that of the slowest heal shows whether the next fault had interrupted it."""
+    if slowest := record.get("convergence"):
+        has_agreed, seconds = slowest
+        is_interrupted = has_agreed and "was still behind" in record.get("came_last", "")
+
+        def convert(each: float | None) -> dict[str, Any]:
+            if each is None or (is_interrupted and each == seconds):
+                return {
+                    "outcome": TimeOutcome.NEVER if each is None else TimeOutcome.INTERRUPTED,
+                    "lower": seconds,
+                }
+            return {"outcome": TimeOutcome.AGREED, "upper": each}
+
+        record["convergence"] = convert(seconds if has_agreed else None)
+        record["rounds"] = [*map(convert, record.get("rounds", ()))]
+    for figures in (record, *record.get("figures", {}).values()):
+        if figures.pop("compared_answers", False):
+            figures["advice"] = NO_REPLICAS
+        for times in filter(None, (figures.get("convergence"), figures.get("members"))):
+            if times.get("never"):
+                times["outcome"] = TimeOutcome.NEVER
+
+
+def _convert_first_version(record: dict[str, Any]) -> dict[str, Any]:
     _convert_tallies(record)
     _convert_longest_times(record)
     _convert_settings(record.get("settings"), *record.get("configurations", {}).values())
@@ -33,8 +66,9 @@ def migrate_record(record: dict[str, Any]) -> dict[str, Any]:
 
 
 def migrate_job(job: dict[str, Any]) -> dict[str, Any]:
-    """Returns a begun job of version 1 in today's form."""
-    _convert_settings(job["settings"], job.get("asked"))
+    """Returns a begun job of an earlier version in today's form."""
+    if job.get("version", 1) == 1:
+        _convert_settings(job["settings"], job.get("asked"))
     return job
 
 

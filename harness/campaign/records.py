@@ -8,6 +8,7 @@ from typing import Literal
 import msgspec
 
 from sunder.checkers.figures.counts import ReadCounts, SiblingCounts, WriteCounts
+from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.settings import Settings
 from sunder.harness.explain.unusual import is_warning
@@ -146,15 +147,14 @@ class Outcome(Record, frozen=True, kw_only=True):
     """The files that it has read, if its world knows them."""
     outages: dict[str, float] = {}
     """The longest time without service in seconds, for each type of fault."""
-    convergence: tuple[bool, float] | None = None
-    """Whether the replicas agreed after its slowest heal, and after how many seconds, or for how long they were watched."""
-    rounds: tuple[float | None, ...] = ()
-    """The convergence time after each heal in seconds. None if the replicas never agreed. If the next fault came first, the
-    time until then."""
+    convergence: Time | None = None
+    """Its convergence figure, which is the time of its slowest heal."""
+    rounds: tuple[Time, ...] = ()
+    """The convergence time after each heal."""
     came_last: str = ""
     """The node and the key that were the last to converge after its slowest heal, in words."""
-    compared_answers: bool = False
-    """Whether its convergence times come only from answers, because its replicas could not be observed."""
+    advice: str = ""
+    """Why its convergence times compare only answers. Empty if its replicas were observed."""
     catchups: tuple[float | None, ...] = ()
     """How long a member took to catch up, in each comparison of digests. None if it never did."""
     writes: WriteCounts | None = None
@@ -333,16 +333,30 @@ class Spread(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Convergence(msgspec.Struct, frozen=True):
-    """The convergence times of the heals that left something to repair. One without agreement counts as the slowest."""
+    """The convergence times of many heals. Only those after which the replicas agreed have a median and a percentile."""
 
     rounds: int
+    """The number of these heals. If some had something to repair, the others are left out."""
     median_seconds: float | None
-    """None if an early release has recorded only the longest time."""
+    """None without such heals, or if an early release has recorded only the longest time."""
     longest_seconds: float
+    """The slowest of all heals. `outcome` says which kind of bound this is."""
     never: int = 0
-    """The number of rounds without agreement."""
+    """The number of heals after which the replicas never agreed."""
     p99_seconds: float | None = None
     """The 99th percentile, by the nearest rank. Earlier releases did not record it."""
+    outcome: TimeOutcome = TimeOutcome.AGREED
+    interrupted: int = 0
+    lost: int = 0
+    """The number of heals that the next fault interrupted, and of those after which all replicas lacked a write."""
+    unmeasured: int = 0
+    """The number of jobs whose time was not measured."""
+
+    @property
+    def longest(self) -> Time:
+        if self.outcome in (TimeOutcome.AGREED, TimeOutcome.LOST):
+            return Time(self.outcome, upper=self.longest_seconds)
+        return Time(self.outcome, self.longest_seconds)
 
 
 class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -357,8 +371,8 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     reads: ReadCounts | None = None
     hints_max: int | None = None
     convergence: Convergence | None = None
-    compared_answers: bool = False
-    """Whether the convergence times of any job come only from answers."""
+    advice: str = ""
+    """Why the convergence times of some jobs compare only answers."""
     members: Convergence | None = None
     """The times that members took to catch up."""
     outage_seconds: float | None = None

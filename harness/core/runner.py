@@ -9,23 +9,25 @@ from contextlib import aclosing
 
 from sunder.harness.core.participant import Participants
 from sunder.harness.core.participants import list_participants
+from sunder.harness.core.rounds.comparisons import Comparisons
 from sunder.harness.core.rounds.final_reads import read_final_state
-from sunder.harness.core.rounds.heal_timer import HealTimer
 from sunder.harness.core.rounds.late_operations import perform_every_kind
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.observation import Observation
 from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.rounds.settle import Examiner, start_exited_nodes
+from sunder.harness.core.rounds.watcher import Watcher
 from sunder.harness.core.session import Session
 
 
 async def run_rounds(session: Session) -> None:
     """Runs all rounds of a test, and reads what is left. An error ends the run, but the history is kept."""
     load = Load(session)
-    timer = HealTimer(session, lambda: load.round.number)  # times the convergence from each heal
-    examiner = Examiner(session, load, timer)
+    watcher = Watcher(session, lambda: load.round.number)  # polls the replicas, and times their convergence
+    comparisons = Comparisons(session, watcher)
+    examiner = Examiner(session, load, watcher, comparisons)
     observation = Observation(session, load)  # records the state of the nodes in the background
-    async with aclosing(load), session.running_nodes(), aclosing(timer):
+    async with aclosing(load), session.running_nodes(), aclosing(watcher):
         participants = Participants(session, list_participants(session.workload))
         await participants.set_up()
         # The run may already be over: a crash during the first start may have been fatal. Runs that only test the
@@ -62,19 +64,15 @@ async def run_rounds(session: Session) -> None:
         # The nodes repair their data, and serve clients again. Every kind of operation must succeed.
         session.recorder.begin("recovery")
         await participants.wind_down()
-        if timer.comes_before_reads:  # every read from here on may repair a replica
-            await timer.await_replicas(load.stopped_ns)
-            for part in session.parts():
-                await session.inspector.before_final_reads(part.list_final_keys())
-        late_keys = await recover(session, examiner.start_stopwatch())
-        await timer.finish()
+        late_keys = await recover(session, watcher, comparisons, watcher.find_rest(load.stopped_ns))
         await observation.stop()
 
         # Clients read every key.
         session.recorder.begin("final")
+        await comparisons.compare_members_at_end()
         await participants.before_final_reads()
         for part in session.parts():
-            await read_final_state(part, late_keys.get(part.workload.name, ()))
+            await read_final_state(part, watcher, late_keys.get(part.workload.name, ()))
             if part.workload.has_model:
                 await perform_every_kind(part)
         await participants.finish()

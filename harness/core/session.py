@@ -74,6 +74,8 @@ class Session:
     """The judge of a run that is judged while it lasts."""
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this to end the run at once, without a heal. No further operation, fault or round begins."""
+    has_failed: asyncio.Event = field(default_factory=asyncio.Event)
+    """Set if a difference of the replicas has broken a limit. The run is then invalid, so its further waits are short."""
     auditors: Iterator[int] = field(default_factory=count)
     """The numbers for the names of auditors, which are sunder's own clients that read keys for the checkers."""
     late_clients: Iterator[int] = field(default_factory=lambda: count(1))

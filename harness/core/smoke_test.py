@@ -15,7 +15,7 @@ from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.interpreter import OwnClient, Worker
-from sunder.harness.core.replicas.control import try_replica_reads
+from sunder.harness.core.replicas.control import prove_stale_copy_is_shown, prove_write_is_shown
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.guarantees import Checks
@@ -164,7 +164,12 @@ async def _try_workload(cluster: RunningCluster, tell: Tell, node: str, name: st
 async def _try_replicas(cluster: RunningCluster, tell: Tell, writer: str) -> bool:
     began = time.monotonic()
     try:
-        _ok(tell, f"read_replica: {await try_replica_reads(cluster, writer)}", began)
+        await prove_write_is_shown(cluster, writer, needs_all=True)
+        _ok(
+            tell,
+            f"read_replica: {await prove_stale_copy_is_shown(cluster, writer, reads_replicas=True)}",
+            began,
+        )
     except (UsageError, ValueError) as problem:
         tell(False, f"read_replica: {problem}")
         return False

@@ -1,4 +1,4 @@
-"""Converts the anomalies and failures of earlier releases, which have no category and no error. All values are plain JSON."""
+"""Converts the anomalies, failures and figures of earlier releases. All values are plain JSON."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.figures.convergence import NO_REPLICAS
+from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.checkers.health.origins import drop_line, identify_bug, name_error
 from sunder.checkers.kinds import Category
 from sunder.checkers.registry import find_checker
@@ -84,6 +86,35 @@ def migrate_chosen(failure: dict[str, Any], anomalies: Iterable[Anomaly]) -> dic
         if each.origin == f"{failure.get('kind')}/{frames}":
             return migrate_failure(failure, each.message) | {"error": each.error}
     return migrate_failure(failure, "")
+
+
+def migrate_figures(figures: dict[str, Any]) -> dict[str, Any]:
+    """Adds the outcomes to the convergence times of a result of version 2. Raises msgspec.ValidationError if they are damaged."""
+    if not (time := msgspec.convert(figures.get("convergence"), dict[str, Any] | None)):
+        return figures
+    heals: list[dict[str, Any]] = []
+    for name, unfinished in ("rounds", TimeOutcome.NEVER), ("cut_short", TimeOutcome.INTERRUPTED):
+        own = msgspec.convert(time.get(name, ()), list[dict[str, Any]])
+        time[name] = [
+            each | {"outcome": unfinished if each.get("upper") is None else TimeOutcome.AGREED}
+            for each in own
+        ]
+        heals += time[name]
+    slowest = max(heals, key=lambda each: msgspec.convert(each, Time).rank, default=None)
+    time["outcome"] = TimeOutcome.NEVER if time.get("seconds") is None else TimeOutcome.AGREED
+    time["note"] = slowest.get("came_last", "") if slowest else ""
+    time["advice"] = NO_REPLICAS if time.get("source") == "answers" else ""
+    if time["outcome"] is TimeOutcome.AGREED and figures.get("diverged"):
+        time |= {
+            "outcome": TimeOutcome.NEVER,
+            "seconds": None,
+            "differed_seconds": 0,
+            "watched_seconds": 0,
+            "note": "",
+        }
+    elif slowest and slowest["outcome"] is TimeOutcome.INTERRUPTED:
+        time |= {"outcome": TimeOutcome.INTERRUPTED, "seconds": None, "differed_seconds": slowest["lower"]}
+    return figures | {"convergence": time}
 
 
 def migrate_needs(needs: dict[str, Any], system: str, anomalies: Iterable[Anomaly]) -> dict[str, Any]:

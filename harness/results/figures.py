@@ -1,11 +1,11 @@
 """Puts the figures of a run into words. The console, the report and the summaries of a campaign share them."""
 
+from sunder.checkers.figures.convergence import Agreement
 from sunder.checkers.figures.counts import Figures, ReadCounts, SiblingCounts, WriteCounts
+from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.harness.common.wording import format_seconds
 
 LOST, SIBLINGS, CONVERGENCE = "lost writes", "unresolved siblings", "convergence"
-
-UNMEASURED = "replicas were not measured: give the client `read_replica` or `digest`"
 
 
 def describe_figures(figures: Figures) -> dict[str, str]:
@@ -13,7 +13,7 @@ def describe_figures(figures: Figures) -> dict[str, str]:
     found = {
         LOST: figures.writes and describe_writes(figures.writes),
         SIBLINGS: figures.siblings and describe_siblings(figures.siblings),
-        CONVERGENCE: describe_convergence(figures),
+        CONVERGENCE: figures.convergence and describe_convergence(figures.convergence),
     }
     return {name: text for name, text in found.items() if text}
 
@@ -83,23 +83,36 @@ def describe_excused(siblings: SiblingCounts) -> str:
     return f"{siblings.excused:,} excused by truncated clocks"
 
 
-def describe_convergence(figures: Figures) -> str:
-    """Says how long the slowest heal took, and what came last. Returns "" if the replicas were not compared."""
-    time = figures.unrefuted_convergence
-    if time is None:
-        return "broken" if figures.diverged else ""
-    if time.seconds is None:
-        said = f"not within {format_seconds(time.watched_seconds)}"
-    elif slower := time.slower_cut_short:
-        said = f"at least {format_seconds(slower.lower)}"
-    else:
-        said = f"within {format_seconds(time.seconds)}"
-    notes = [(time.slower_cut_short or time).came_last]
-    if time.source == "answers":
-        said, notes = (
-            f"answers {'did not agree' if time.seconds is None else 'agree'} {said.removeprefix('not ')}",
-            [UNMEASURED],
-        )
-    elif time.is_quiet:
-        notes.insert(0, "quiet replicas")
-    return f"{said} ({'; '.join(filter(None, notes))})" if any(notes) else said
+def describe_time(time: Time) -> str:
+    """
+    >>> [describe_time(Time(each, 0.5, 0.6 if each in ("agreed", "lost-write") else None)) for each in TimeOutcome]
+    ['within 600 ms', 'agreed within 600 ms, but lost a write', 'at least 500 ms', 'never agreed in 500 ms', 'not measured']
+    """
+    seconds = format_seconds(time.seconds)
+    match time.outcome:
+        case TimeOutcome.AGREED:
+            return f"within {seconds}"
+        case TimeOutcome.LOST:
+            return f"agreed within {seconds}, but lost a write"
+        case TimeOutcome.INTERRUPTED:
+            return f"at least {seconds}"
+        case TimeOutcome.NEVER:
+            return f"never agreed in {seconds}" if time.lower else "never agreed"
+        case TimeOutcome.UNMEASURED:
+            return "not measured"
+
+
+def describe_answers(time: Time) -> str:
+    """The same for a time that compares only answers."""
+    said = describe_time(time)
+    if time.outcome is TimeOutcome.UNMEASURED:
+        return said
+    return f"answers agree {said}" if time.outcome is TimeOutcome.AGREED else f"answers {said}"
+
+
+def describe_convergence(figure: Agreement) -> str:
+    """Says how long the slowest heal took, and what came last."""
+    if figure.advice:
+        return f"{describe_answers(figure.time)} ({figure.advice})"
+    notes = "; ".join(filter(None, ["quiet replicas" if figure.is_quiet else "", figure.note]))
+    return describe_time(figure.time) + (f" ({notes})" if notes else "")

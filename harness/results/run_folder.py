@@ -165,7 +165,12 @@ def _read_result(path: Path) -> Result:
     """Reads a results.json file. Raises UsageError if it is damaged, or has another version."""
     fields = _content(path, dict[str, msgspec.Raw])
     try:
-        versions.RESULTS.check(msgspec.json.decode(fields.get("version", b"null")), UsageError, path)
+        versions.RESULTS.check(
+            version := msgspec.json.decode(fields.get("version", b"null")), UsageError, path
+        )
+        if version == 2 and "figures" in fields:
+            figures = migrations.migrate_figures(msgspec.json.decode(fields["figures"], type=dict[str, Any]))
+            fields["figures"] = msgspec.Raw(msgspec.json.encode(figures))
         result = output.parse_saved(fields)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as problem:
         raise UsageError(f"{path} cannot be read: {problem}") from None

@@ -23,7 +23,9 @@ from replica_scenes import (
 )
 from timed_histories import ns, tell
 
-from sunder.checkers.health.agreement import Last, measure, read_agreement
+from sunder.checkers.dynamo.anti_entropy import find_lasting_difference
+from sunder.checkers.figures.convergence import read_agreement
+from sunder.checkers.health.agreement import Last
 from sunder.checkers.verdict import Verdict
 from sunder.history.generator import SECOND
 from sunder.history.op import NEMESIS
@@ -50,6 +52,10 @@ def timed(lower: int, upper: int | None, *, round: int = 1, what: str = "x diffe
         "convergence",
         bounds | {"round": round, "after": "heal", "unit": "keys", "nodes": NODES, "what": what} | more,
     )
+
+
+def ranges(lower: int, upper: int | None, **more: Any) -> Events:
+    return timed(lower, upper, unit="token ranges", source="digests", **more)
 
 
 def compared(lower: int, upper: int | None, **more: Any) -> Events:
@@ -187,8 +193,7 @@ def test_convergence_is_slow_only_if_a_difference_was_seen_after_the_limit(
         [RECOVERY, compared(lower, upper), timed(lower, upper)],
     ):
         verdict = check(*scene, seconds_max=5)
-        assert (sum_up(verdict), verdict.evidence["agreement"]["seconds"]) == (expected, upper)
-        assert len(verdict.evidence.get("undecided", ())) == (expected == "unknown")
+        assert (sum_up(verdict), read_agreement(tell(*scene)).seconds) == (expected, upper)
     assert sum_up(check(RECOVERY, compared(lower, upper))) == ("valid" if upper else "unknown")
 
 
@@ -198,7 +203,7 @@ def test_convergence_is_slow_only_if_a_difference_was_seen_after_the_limit(
         ([timed(6, 7)], "within 5 s of the last heal, but agreed only after 7.0 s; after 6.0 s, x differed"),
         ([timed(6, None, round=2)], "were never seen to agree in round 2;"),
         ([timed(6, 7), timed(0, 1, round=2)], "7.0 s in round 1;"),
-        ([timed(6, 7, what="")], "no difference was seen after the limit of 5 s"),
+        ([timed(4, 7)], "no difference was seen after the limit of 5 s"),
         ([], "their convergence time is unknown"),
     ],
 )
@@ -211,24 +216,21 @@ def test_a_heal_that_was_cut_short_is_never_fast_and_is_slow_only_beyond_the_lim
     lower: int, expected: str
 ) -> None:
     cut = timed(lower, None, is_quiet=False, is_cut_short=True)
-    verdict = check(AGREED, cut, timed(0, 1, is_quiet=False), seconds_max=5)
-    time = verdict.evidence["agreement"]
-    assert sum_up(verdict) == expected
-    assert ([each["upper"] for each in time["rounds"]], [each["lower"] for each in time["cut_short"]]) == (
-        [1],
-        [lower],
-    )
+    time = read_agreement(tell(cut, timed(0, 1, is_quiet=False)))
+    assert sum_up(check(AGREED, cut, timed(0, 1, is_quiet=False), seconds_max=5)) == expected
+    assert ([each.upper for each in time.rounds], [each.lower for each in time.cut_short]) == ([1], [lower])
+    assert (time.outcome, time.seconds) == (("interrupted", None) if lower > 1 else ("agreed", 1))
     assert sum_up(check(AGREED, cut, seconds_max=5)) == ("slow" if lower > 5 else "unknown")
 
 
 def test_the_time_from_the_heal_replaces_that_of_quiet_replicas() -> None:
     late = timed(6, 7, is_quiet=False, last={"node": "n3", "key": "k17", "cause": "a hint"})
-    assert check(AGREED, late, timed(0, 1), seconds_max=5).reason.endswith(
+    assert check(AGREED, late, ranges(0, 1), seconds_max=5).reason.endswith(
         "within 5 s of the heal, but agreed only after 7.0 s (the heal at 0.0 s); n3 got k17 last, by a hint"
     )
     in_time = timed(0, 1, is_quiet=False)
     assert (
-        sum_up(check(RECOVERY, digests("a", "b") * 2, AGREED, in_time, timed(6, None), seconds_max=5))
+        sum_up(check(RECOVERY, digests("a", "b") * 2, AGREED, in_time, ranges(6, None), seconds_max=5))
         == "valid"
     )
 
@@ -247,18 +249,27 @@ def test_the_headline_names_the_worst_heal() -> None:
     assert "agreed only after 9.0 s (the heal at 1.0 s)" in check(AGREED, *heals, seconds_max=5).reason
 
 
-@pytest.mark.parametrize(("lower", "source"), [(0, "replica reads"), (3, "replica reads"), (6, "answers")])
-def test_answers_count_beside_replica_reads_only_if_they_break_the_limit(lower: int, source: str) -> None:
-    times = timed(1, 2, is_quiet=False, source="replica reads"), timed(lower, 7)
-    verdict = check(AGREED, *times, seconds_max=5)
-    assert (verdict.evidence["agreement"]["source"], verdict.fails) == (source, source == "answers")
+@pytest.mark.parametrize(("lower", "source"), [(0, "replica reads"), (3, "answers"), (6, "answers")])
+def test_answers_count_beside_replica_reads_only_if_they_have_differed(lower: int, source: str) -> None:
+    times = (
+        timed(1, 2, is_quiet=False, source="replica reads"),
+        timed(lower, lower + 1 if lower else 7, what="x" * lower),
+    )
+    time = read_agreement(tell(*times))
+    assert (time.source, time.advice, check(AGREED, *times, seconds_max=5).fails) == (source, "", lower > 5)
 
 
-def test_the_time_of_the_rounds_is_shown_unless_only_the_end_never_agreed() -> None:
-    for in_round, at_end, shown in [(3, 3, 1), (None, 3, 1), (None, None, 1), (3, None, 2)]:
-        time = check(RECOVERY, timed(1, in_round), compared(2, at_end)).evidence["agreement"]
-        assert (time["differed_seconds"], len(time["rounds"])) == (shown, 1)
-    assert "agreement" not in check(RECOVERY, timed(1, 3), compared(2, 3), same_hashes=False).evidence
+def test_token_ranges_stand_in_for_heals_unless_nodes_have_different_hashes() -> None:
+    scene = AGREED, ranges(0, 1), ranges(6, None)
+    assert sum_up(check(*scene, seconds_max=5)) == "slow"
+    assert sum_up(check(*scene, seconds_max=5, same_hashes=False)) == "unknown"
+
+
+def test_replica_reads_that_never_answer_leave_the_time_unknown() -> None:
+    silent = timed(
+        0, None, is_quiet=False, is_measured=False, source="replica reads", what="n2 did not answer"
+    )
+    assert "(n2 did not answer)" in check(answers([1], [1]), silent, timed(0, 1)).reason
 
 
 @pytest.mark.parametrize(
@@ -267,7 +278,6 @@ def test_the_time_of_the_rounds_is_shown_unless_only_the_end_never_agreed() -> N
         ({}, "valid"),
         ({"digests_seconds": 5}, "digests-differ"),
         ({"digests_seconds": 5.1}, "unknown"),
-        ({"digests_seconds": 9, "seconds_max": 5}, "digests-differ"),
         ({"digests_seconds": 5, "same_hashes": False}, "valid"),
     ],
 )
@@ -278,21 +288,21 @@ def test_digests_that_differ_for_five_seconds_break_a_limit_of_five(
 
 
 @pytest.mark.parametrize(
-    ("agreed", "last", "seconds"), [(5, 10.2, None), (5.1, 10.2, 5.1), (1, 10.2, None), (1, 10, 1)]
+    ("agreed", "last", "counts"), [(5, 10.2, False), (5.1, 10.2, True), (1, 10.2, False), (1, 10, True)]
 )
 def test_an_early_agreement_counts_unless_digests_differ_for_the_second_half_and_over_five_seconds(
-    agreed: float, last: float, seconds: float | None
+    agreed: float, last: float, counts: bool
 ) -> None:
     def at(second: float, *values: str) -> Events:
         return [replace(op, time=ns(second)) for op in digests(*values)]
 
     history = tell(RECOVERY, at(agreed, "a", "a"), at(last, "a", "b"))
-    assert measure(history, None).agreement.seconds == seconds
+    assert (find_lasting_difference(history) is None) == counts
 
 
 def test_a_digest_without_a_node_is_not_compared() -> None:
     history = tell(RECOVERY, probe("digest", {"r": "b"}), digests("a", "a"))
-    assert measure(history, None).agreement.curve == ((0, 0),)
+    assert find_lasting_difference(history) is None
 
 
 @pytest.mark.parametrize(
@@ -305,8 +315,8 @@ def test_a_digest_without_a_node_is_not_compared() -> None:
 )
 def test_a_round_shows_its_siblings_if_they_were_counted(seen: dict[str, Any], siblings: int | None) -> None:
     begin, end = call(NEMESIS, "settle", {"after": seen})
-    [bounds] = check([begin], timed(1, 3), [end], RECOVERY).evidence["agreement"]["rounds"]
-    assert bounds["siblings"] == siblings
+    [bounds] = read_agreement(tell([begin], timed(1, 3), [end], RECOVERY)).rounds
+    assert bounds.siblings == siblings
 
 
 def test_a_heal_shows_the_siblings_of_its_own_round_in_a_window_that_begins_later() -> None:
@@ -315,8 +325,8 @@ def test_a_heal_shows_the_siblings_of_its_own_round_in_a_window_that_begins_late
         return [replace(op, time=ns(second)) for op in step]
 
     heal = timed(0, 1, round=2, is_quiet=False, began_ns=3 * SECOND)
-    verdict = check(AGREED, settle(5, 2), settle(9, 3), [replace(op, time=ns(9)) for op in heal])
-    assert [each["siblings"] for each in verdict.evidence["agreement"]["rounds"]] == [2]
+    history = tell(AGREED, settle(5, 2), settle(9, 3), [replace(op, time=ns(9)) for op in heal])
+    assert [each.siblings for each in read_agreement(history).rounds] == [2]
 
 
 @pytest.mark.parametrize("is_measured", [True, False])
@@ -329,8 +339,12 @@ def test_a_heal_that_nobody_saw_at_the_limit_leaves_it_unproved(is_measured: boo
 
 def test_quiet_replicas_count_only_in_a_round_whose_last_heal_was_not_measured() -> None:
     heals = [timed(0, 1, is_quiet=False), timed(0, None, round=2, is_quiet=False, is_measured=False)]
-    for quiet, expected in (([], "unknown"), (timed(0, 1, round=2), "valid"), (timed(6, 7, round=2), "slow")):
-        assert sum_up(check(AGREED, *heals, timed(6, 7), quiet, seconds_max=5)) == expected
+    for quiet, expected in (
+        ([], "unknown"),
+        (ranges(0, 1, round=2), "valid"),
+        (ranges(6, 7, round=2), "slow"),
+    ):
+        assert sum_up(check(AGREED, *heals, ranges(6, 7), quiet, seconds_max=5)) == expected
 
 
 def test_a_difference_is_blamed_on_the_digests_only_if_all_values_agree() -> None:
@@ -397,6 +411,23 @@ def test_the_node_with_the_rarest_answer_has_diverged(odd: Any, usual: Any, said
     assert verdict.reason.endswith(
         f"n2 still returns other data for x than n1, n3, 3.0 s after the heal: {said}"
     )
+
+
+@pytest.mark.parametrize(
+    ("writes", "left"),
+    [
+        ([put(2), put(3), put(4), put(5, 1, 2, 3, 4)], [5]),
+        ([put(2, 1), put(3), put(4), delete(2, 3, 4)], []),
+        ([put(2), put(3), put(4), put(5)], [5]),
+    ],
+    ids=["replaced", "deleted", "overwritten"],
+)
+def test_the_witness_of_a_difference_has_the_missed_write(writes: list[Events], left: list[int]) -> None:
+    missed = 8
+    old = [2, 3, 4] if left != [5] or writes[-1][0].meta.get("context") else [4]
+    [stored] = check(put(1), *writes, primaries(*NODES), replica("n1", *old), replica("n2", *left)).anomalies
+    [answered] = check(put(1), *writes, answers(old, left)).anomalies
+    assert missed in stored.proof and missed in answered.context
 
 
 def test_a_comparison_needs_two_nodes_unless_the_cluster_has_one() -> None:

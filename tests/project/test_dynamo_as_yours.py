@@ -24,7 +24,7 @@ def test_it_is_valid_and_its_replicas_are_timed(tmp_path: Path) -> None:
     done = start(EXAMPLE, tmp_path, "run", *SHORT)
     assert done.returncode == 0, done.stdout + done.stderr
     time = sunder.check(tmp_path / "runs/latest").figures.convergence
-    assert time is not None and time.source == "replica reads" and time.came_last
+    assert time is not None and time.source == "replica reads" and time.note
 
 
 @pytest.mark.nightly

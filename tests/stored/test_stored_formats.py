@@ -193,7 +193,7 @@ def test_a_night_keeps_its_longest_times(restore, release):
     with log.open_log(NIGHTLY) as opened:
         [job], [(system, totals)] = opened.select(Outcome), opened.select(Reported)[-1].figures.items()
     assert (system, totals.outage_seconds) == ("dynamo", max(job.outages.values()))
-    assert totals.convergence.longest_seconds == job.convergence[1]
+    assert totals.convergence.longest_seconds == job.convergence.seconds
 
 
 def test_the_database_that_preceded_the_log_is_not_called_free_of_bugs(restore):

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.figures.counts import Fate
+from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import Entry
@@ -58,7 +59,10 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         "self_test": [_describe_catches(each) for each in s.catches],
         "unfinished": [{"job": each.configuration, "seed": each.settings.seed} for each in s.unfinished],
         "outages": [describe(each, "fault") for each in s.outages],
-        "convergence": [describe(each, "agreed") for each in s.convergence],
+        "convergence": [
+            describe(each, "outcome") | {"agreed": each.kind in (TimeOutcome.AGREED, TimeOutcome.LOST)}
+            for each in s.convergence
+        ],
         "figures": {system: _describe_totals(each) for system, each in s.figures.items()},
         "never": text.list_never(s),
         "counts": text.flatten_goals(s),
@@ -66,8 +70,9 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
 
 
 def _describe_totals(totals: Totals) -> dict[str, Any]:
-    names = "writes", "siblings", "convergence", "compared_answers", "reads", "hints_max"
-    return {name: msgspec.to_builtins(getattr(totals, name)) for name in names}
+    names = "writes", "siblings", "convergence", "reads", "hints_max"
+    found = {name: msgspec.to_builtins(getattr(totals, name)) for name in names}
+    return found | {"compared_answers": bool(totals.advice)}
 
 
 def _describe_catches(catches: Catches) -> dict[str, Any]:
@@ -196,14 +201,24 @@ def metrics(s: Summary) -> str:
         for state in (("unresolved", "excused") if totals.siblings else ())
     }
     gauge("siblings", "Values that answers showed twice, or after their replacement.", siblings)
-    longest = {own: each.longest_seconds for own, each in times.items()}
-    medians = {own: each.median_seconds or 0 for own, each in times.items()}
-    gauge("convergence_seconds", "Longest time from a heal until all replicas agreed.", longest)
+    longest = {
+        own + label(outcome=each.outcome): each.longest_seconds
+        for own, each in times.items()
+        if each.outcome is not TimeOutcome.UNMEASURED
+    }
     gauge(
-        "convergence_median_seconds", "The median of these times, if there was something to repair.", medians
+        "convergence_seconds",
+        "Longest time after a heal. If it was interrupted or never ended, a lower bound.",
+        longest,
     )
-    tails = {own: each.p99_seconds or 0 for own, each in times.items()}
-    gauge("convergence_p99_seconds", "Their 99th percentile.", tails)
+    medians = {own: each.median_seconds for own, each in times.items() if each.median_seconds is not None}
+    gauge(
+        "convergence_median_seconds",
+        "Median time until replicas agreed, if there was something to repair.",
+        medians,
+    )
+    tails = {own: each.p99_seconds for own, each in times.items() if each.p99_seconds is not None}
+    gauge("convergence_p99_seconds", "The 99th percentile of these times.", tails)
     systems = {label(system=system): totals for system, totals in s.figures.items()}
     stale = {own: each.reads.stale_share for own, each in systems.items() if each.reads}
     gauge("stale_reads_ratio", "Share of the reads that missed an acknowledged write.", stale)
@@ -224,5 +239,5 @@ def metrics(s: Summary) -> str:
     gauge("running", "1 while the latest campaign runs, and after it was killed.", {"": int(not has_ended)})
     gauge("started_seconds", "Start of the latest campaign, as Unix time.", {"": s.started.at.timestamp()})
     if has_ended:
-        gauge("finished_seconds", "End of the latest campaign, as Unix time.", {"": s.at.timestamp()})
+        gauge("finished_seconds", "TimeOutcome of the latest campaign, as Unix time.", {"": s.at.timestamp()})
     return "\n".join(lines) + "\n"

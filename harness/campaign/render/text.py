@@ -14,11 +14,12 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Part, Run
+from sunder.harness.campaign.figures import describe_exceptions
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.render import regressions
 from sunder.harness.campaign.triage import NAMED_MAX, NEW_REASON, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
-from sunder.harness.common.wording import capitalize, cut, format_seconds, join_items
+from sunder.harness.common.wording import capitalize, cut, join_items
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.conditions import KNOBS
@@ -82,11 +83,9 @@ def list_figures(s: Summary) -> Iterator[str]:
     for system, totals in s.figures.items():
         found = figures.describe_figures(Figures(writes=totals.writes, siblings=totals.siblings))
         if time := totals.convergence:
-            longest = f"within {format_seconds(time.longest_seconds)}"
-            said = f"none after {count(time.never, 'heal')}" if time.never else longest
-            found[figures.CONVERGENCE] = said + (
-                f" ({figures.UNMEASURED})" if totals.compared_answers else ""
-            )
+            said = (figures.describe_answers if totals.advice else figures.describe_time)(time.longest)
+            notes = "; ".join(filter(None, [*describe_exceptions(time), totals.advice]))
+            found[figures.CONVERGENCE] = f"{said} ({notes})" if notes else said
         if totals.reads:
             found["stale reads"] = figures.describe_reads(totals.reads)
         if found:
@@ -140,6 +139,8 @@ def _count_red(entries: Sequence[Entry]) -> Iterator[str]:
 def count_jobs(s: Summary) -> str:
     """Says how many jobs have passed, and how many of the listed ones have not run."""
     passed = f"{s.counts.get(Valid.VALID, 0):,} of {count(len(s.jobs) + s.not_run, 'job')} passed"
+    if excused := sum(bool(job.gaps) for job in s.jobs if job.verdict is Valid.VALID):
+        passed += f" ({excused:,} with a fault that had no effect, so that the run alone is unknown)"
     missing = "have not run yet" if s.started.state == "running" else "did not run"
     failed = s.counts.get(Valid.INVALID) if s.not_run else 0  # otherwise, these are simply the rest
     others = {"failed": failed, "stayed unknown": s.counts.get(Valid.UNKNOWN), missing: s.not_run}

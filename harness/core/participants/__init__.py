@@ -2,13 +2,12 @@
 
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.participants.audits import Audits
-from sunder.harness.core.participants.digests import Digests
 from sunder.harness.core.participants.fail_fast import FailFast, FailFastAtEnd
 from sunder.harness.core.participants.formation import FormationProof
+from sunder.harness.core.participants.instruments import Instruments
 from sunder.harness.core.participants.members import MemberProof
 from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.participants.preload import Preload
-from sunder.harness.core.participants.replica_reads import ReplicaReadProof
 from sunder.harness.core.participants.restarts import Restarts
 from sunder.harness.core.participants.restores import Restores
 from sunder.harness.core.participants.value_limit import ValueLimit
@@ -23,8 +22,6 @@ def list_participants(workload: Workload) -> list[type[Participant]]:
         ValueLimit,
         Preload,
         NewKeyProof,
-        ReplicaReadProof,
-        Digests,
         Restarts,
         *own,
         Audits,
@@ -33,4 +30,5 @@ def list_participants(workload: Workload) -> list[type[Participant]]:
         Restores,
         FormationProof,
         MemberProof,
+        Instruments,
     ]

@@ -1,23 +1,24 @@
-"""Observes the replicas of a user's database through its client, so that no read of sunder's own can hide a difference.
+"""The sources with which the watcher (core/rounds/watcher.py) observes the replicas.
 
-sunder uses the best means that the database has:
+sunder uses all means that the database has. The first one follows each heal:
 
-| the database has              | the inspector             | a convergence time has           |
-|-------------------------------|---------------------------|----------------------------------|
-| an inspector of its own       | that one                  | what that inspector can tell     |
-| the method `read_replica`     | `reads.ReplicaInspector`  | bounds, the node and the key     |
-| the method `digest`           | `digests.DigestInspector` | bounds, and the node             |
-| none of these                 | one that sees nothing     | only the time until answers agree |
+| the database has          | the source                       | a convergence time has           |
+|---------------------------|----------------------------------|----------------------------------|
+| an inspector of its own   | its change log, and inspected.py | what that inspector can tell     |
+| the method `read_replica` | reads.py                         | bounds, the node and the key     |
+| the method `digest`       | digests.py, and members.py       | bounds, and the node             |
+| only ordinary reads       | core/rounds/answers.py           | only the time until answers agree |
 
-core/rounds/heal_timer.py asks the inspector after each heal. `ledger.py` tells which writes a replica lacks.
+`control.py` proves that the client's methods show single nodes. `ledger.py` tells which writes a replica lacks.
 `polls.py` keeps the replica reads for the report of a red run.
 """
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.replicas.digests import DigestInspector
-from sunder.harness.core.replicas.inspector import Promise
+from sunder.harness.core.replicas.digests import Digests
+from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.ledger import Ledger
+from sunder.harness.core.replicas.promise import Promise
 from sunder.harness.core.replicas.reader import find_readable_workload
 from sunder.harness.core.replicas.reads import ReplicaInspector
 from sunder.harness.core.spec.client import has_method
@@ -35,6 +36,11 @@ def open_inspector(cluster: RunningCluster, recorder: Recorder, header: Header, 
     if own is not Inspector or len(cluster.world.nodes) < 2:
         return own(cluster, recorder)
     promise = Promise.of(cluster, header)
+    # Digests are expensive. A search saves them if they would only measure a database that reads cannot repair.
+    is_needed = promise.reads_may_repair or promise.limit_seconds or not test.pace.saves_cpu
+    digests = None
+    if compares_digests(database) and "digests" not in header.waived and is_needed:
+        digests = Digests(cluster, recorder, ledger, reads_may_repair=promise.reads_may_repair)
     if workload := find_readable_workload(cluster):
         copies = Replication.of(database).replicas
         if copies and copies < len(cluster.world.nodes) and not has_method(cluster.client, "replicas"):
@@ -42,9 +48,9 @@ def open_inspector(cluster: RunningCluster, recorder: Recorder, header: Header, 
                 f"only {copies} nodes store each key, so `read_replica` cannot tell which node lacks one: "
                 "add the method `replicas(key)` to the client"
             )
-        return ReplicaInspector(cluster, recorder, promise, ledger, workload)
-    # Digests are expensive. A search saves them if they would only measure a database that reads cannot repair.
-    is_needed = promise.reads_may_repair or promise.limit_seconds or not test.pace.saves_cpu
-    if compares_digests(database) and "digests" not in header.waived and is_needed:
-        return DigestInspector(cluster, recorder, promise, ledger)
-    return Inspector(cluster, recorder)
+        return ReplicaInspector(cluster, recorder, promise, ledger, digests, workload)
+    return (
+        ClientInspector(cluster, recorder, promise, ledger, digests)
+        if digests
+        else Inspector(cluster, recorder)
+    )

@@ -15,16 +15,18 @@ If none of them applies, and the digests agree only when the clients rest, the t
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256
 
+from sunder.checkers.health.agreement import After
 from sunder.checkers.health.digests import Digest, find_arrivals
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.replicas.inspector import ClientInspector
+from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.spec.client import has_leader
-from sunder.harness.core.spec.inspector import Acknowledged, Backlog, Lag
+from sunder.harness.core.spec.inspector import Lag, Source
 from sunder.history.generator import MS, SECOND
+from sunder.history.recorder import Recorder
 
 CONTROL_POLLS, CONTROL_DIFFERENCES_MAX = 10, 2
 """The control polls so often, each time after a new write. It fails if the digests differ more often than this."""
@@ -55,29 +57,20 @@ def _combine(parts: Mapping[str, str]) -> Digest:
     return Digest(f"hash {sha256(repr(sorted(parts.items())).encode()).hexdigest()[:16]}")
 
 
-class DigestInspector(ClientInspector):
-    has_passed_control = False
+def connect(cluster: RunningCluster, nodes: Iterable[str]) -> list[DriverConnection]:
+    return [cluster.connection_to(lambda _, node=node: cluster.node(node)) for node in nodes]
 
-    async def watch(self, node: str, goes_on: Callable[[], bool]) -> None:
-        """Tries the control at once, because no fault may be active yet."""
-        if (
-            node == self.cluster.world.nodes[0]
-            and self.promise.reads_may_repair
-            and self.cluster.test.families
-        ):
-            with ExitStack() as stack:
-                await self.control([stack.enter_context(closing(each)) for each in self.connect()])
 
-    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
-        self.backlog = _DigestBacklog(self, healed_ns)
-        return self.backlog
+class Digests:
+    """What a run knows about the digests of its database."""
 
-    def connect(self) -> list[DriverConnection]:
-        """Returns a connection to each member."""
-        cluster = self.cluster
-        return [
-            cluster.connection_to(lambda _, node=node: cluster.node(node)) for node in self.list_members()
-        ]
+    def __init__(
+        self, cluster: RunningCluster, recorder: Recorder, ledger: Ledger, *, reads_may_repair: bool
+    ) -> None:
+        self.cluster, self.recorder, self.ledger = cluster, recorder, ledger
+        self.is_ordered = has_leader(cluster.client) or not reads_may_repair
+        """Whether all nodes apply the same writes in the same order, so that positions can be compared."""
+        self.has_passed_control = False
 
     async def control(self, connections: Sequence[DriverConnection]) -> bool:
         """Finds out whether the digests agree although clients write. Returns False if they have stopped writing."""
@@ -97,16 +90,15 @@ class DigestInspector(ClientInspector):
         return True
 
 
-class _DigestBacklog(Backlog):
-    source, unit = "digests", "nodes"
+class EqualDigests(Source):
+    """Polls the digests of some members after a heal."""
 
-    def __init__(self, inspector: DigestInspector, healed_ns: int) -> None:
+    means, unit = "digests", "nodes"
+
+    def __init__(self, digests: Digests, nodes: tuple[str, ...], healed_ns: int) -> None:
         super().__init__()
-        self._inspector, self._healed_ns = inspector, healed_ns
-        self._now_ns = inspector.cluster.world.now_ns
-        self.nodes, self._connections = inspector.list_members(), inspector.connect()
-        self._is_ordered = has_leader(inspector.cluster.client) or not inspector.promise.reads_may_repair
-        """Whether all nodes apply the same writes in the same order, so that positions can be compared."""
+        self._digests, self._healed_ns, self._now_ns = digests, healed_ns, digests.cluster.world.now_ns
+        self.nodes, self._connections = nodes, connect(digests.cluster, nodes)
         self._answers: dict[str, list[Digest]] = {node: [] for node in self.nodes}
         self._differed_ns: list[int] = []
         """When each poll began that found a difference."""
@@ -117,7 +109,7 @@ class _DigestBacklog(Backlog):
         self._odd = Counter[str]()
         """How often each node has differed from most others."""
 
-    async def update(self) -> None:
+    async def poll(self, *, is_last: bool) -> None:
         asked_ns = self._now_ns()
         latest = dict(zip(self.nodes, await ask_for_digests(self._connections), strict=True))
         self.silent = tuple(node for node, said in latest.items() if not said.digest)
@@ -126,7 +118,9 @@ class _DigestBacklog(Backlog):
         self.known_ns = self.known_ns or self._now_ns()
         for node, said in latest.items():
             self._answers[node] += [] if said in self._answers[node] else [said]
-        has_positions = self._is_ordered and all(said.position is not None for said in latest.values())
+        has_positions = self._digests.is_ordered and all(
+            said.position is not None for said in latest.values()
+        )
         arrived = find_arrivals(self._answers, is_loaded=has_positions)
         if len(arrived) == len(self.nodes):
             await self._end()
@@ -142,19 +136,22 @@ class _DigestBacklog(Backlog):
             self._proved_ns = max(self._proved_ns, asked_ns - self._loaded_until_ns)
         self._set_lag(None, is_vague=self._is_vague)
 
+    def describe(self, lag: Lag, after: After) -> str:
+        return f"the digest of {lag.node} still differed"
+
     def close(self) -> None:
+        super().close()
         for connection in self._connections:
             connection.close()
-        self._inspector.backlog = None
 
     @property
     def _is_vague(self) -> bool:
         is_loaded = self._loaded_until_ns - self._healed_ns > LOADED_NS_MAX
-        return is_loaded and not self._inspector.has_passed_control
+        return is_loaded and not self._digests.has_passed_control
 
     def _note_load(self) -> None:
-        ledger = self._inspector.ledger
-        self._inspector.recorder.catch_up()
+        ledger = self._digests.ledger
+        self._digests.recorder.catch_up()
         self._loaded_until_ns = max(
             self._healed_ns, self._now_ns() if ledger.is_writing else ledger.written_ns
         )
@@ -165,8 +162,8 @@ class _DigestBacklog(Backlog):
         agreed_ns = self._now_ns()
         self._set_lag(agreed_ns, is_vague=False)
         if self._is_vague:
-            is_loaded = await self._inspector.control(self._connections)
-            is_at_rest = not is_loaded and self._inspector.ledger.written_ns <= agreed_ns
+            is_loaded = await self._digests.control(self._connections)
+            is_at_rest = not is_loaded and self._digests.ledger.written_ns <= agreed_ns
             if is_at_rest:
                 self._note_load()
             self._set_lag(agreed_ns, is_vague=is_at_rest)
@@ -176,7 +173,7 @@ class _DigestBacklog(Backlog):
         lacked_ns = self._healed_ns + self._proved_ns
         if is_vague:
             lacked_ns = self._differed_ns[-1]
-        elif self._inspector.has_passed_control:
+        elif self._digests.has_passed_control:
             lacked_ns = max([lacked_ns, *self._differed_ns[:-CHANCE_POLLS][-1:]])
         self.written_ns = self._loaded_until_ns if is_vague else None
         self.lags = [Lag(self._odd.most_common(1)[0][0], "", lacked_ns, arrived_ns)]

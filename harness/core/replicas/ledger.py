@@ -209,6 +209,11 @@ class Ledger:
                 older.update(write.knew)
         return older.issuperset(ids or (write.id for write in writes.values() if write.is_delete))
 
+    def has_awaited(self, key: Any, ids: Collection[Any]) -> bool:
+        """Whether an answer lacks acknowledged writes, and the run has already waited in vain for all of them."""
+        missing = self.compare(key, {"": ids}, NEVER - 1).missing
+        return bool(missing) and not self.select_late(key, missing)
+
     def note_wait(self, keys: Iterable[Any], now_ns: int) -> None:
         """Notes that the run has waited in vain for the missing writes of these keys."""
         self._awaited_ns |= dict.fromkeys(keys, now_ns)

@@ -2,7 +2,7 @@
 
 Theory of operation. After a heal, the first pass reads every key that was written since the replicas last agreed, on all
 of its replicas. A replica that lacks a write from before the heal has a lag. One open lag is enough to prove that the
-replicas still differ, so later passes take the keys in turn, and stop at the first batch that has one. That keeps the load
+replicas still differ, so later passes take the keys in turn, and stop at the first one that still has one. That keeps the load
 on the nodes low.
 
 A write that all replicas lack may wait in a hint. It is followed too, but counts as a lag only if it arrives. Otherwise it
@@ -15,22 +15,27 @@ difference is a lag then.
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from itertools import islice
 from typing import Any
 
 from sunder.checkers.registers.overwrites import IN_REAL_TIME, UNORDERED
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.replicas.inspector import ClientInspector, Promise
+from sunder.harness.core.replicas.control import ONE_REPLICA, record_problem
+from sunder.harness.core.replicas.digests import Digests
+from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.polls import Polls
+from sunder.harness.core.replicas.promise import Promise
 from sunder.harness.core.replicas.reader import Copy, ReplicaReader
-from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Acknowledged, Backlog, Lag
-from sunder.history.generator import MS, SECOND
+from sunder.harness.core.spec.inspector import Acknowledged, Lag, Moment, Source
+from sunder.harness.core.spec.parts import Replication
+from sunder.history.generator import MS
 from sunder.history.recorder import Recorder
 
 BATCH_KEYS = 8
 
 SAMPLE_KEYS = 8
-"""So many older keys are read too, because a node that has restarted may have lost them. If it has, all are read."""
+"""So many older keys are read too after a heal, because a node that has restarted may have lost them. If it has, all are read."""
 
 WATCH_PAUSE_NS, WATCH_SHARE = 350 * MS, 0.2
 """The pause between two turns of `watch`. It is longer if the reads would otherwise fill more than this share of the time."""
@@ -41,13 +46,21 @@ Copies = dict[str, dict[str, Copy]]
 
 class ReplicaInspector(ClientInspector):
     def __init__(
-        self, cluster: RunningCluster, recorder: Recorder, promise: Promise, ledger: Ledger, workload: str
+        self,
+        cluster: RunningCluster,
+        recorder: Recorder,
+        promise: Promise,
+        ledger: Ledger,
+        digests: Digests | None,
+        workload: str,
     ) -> None:
-        super().__init__(cluster, recorder, promise, ledger)
+        super().__init__(cluster, recorder, promise, ledger, digests)
         self._workload, self._polls = workload, Polls()
         self._replicas: dict[str, tuple[str, ...]] = {}
         """The replicas of the keys that get final reads."""
         self._quiet: Copies = {}
+        self._read: Copies = {}
+        """What they held before and after the final reads."""
         self._located: dict[str, tuple[str, ...]] = {}
         """The replicas of the keys that `watch` or `read_stored` has read."""
 
@@ -88,9 +101,14 @@ class ReplicaInspector(ClientInspector):
         copies = await reader.read({key: [node] for key in keys if node in self._located[key]})
         return {key: [*each[node].ids] for key, each in copies.items()} if all(copies.values()) else None
 
-    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
-        self.backlog = _ReplicaBacklog(self, healed_ns, of_all_keys=find_acknowledged().keys is None)
-        return self.backlog
+    @property
+    def follows_writes(self) -> bool:
+        return Replication.of(self.cluster.database).replicas != 1
+
+    def open_sources(self, moment: Moment, find_acknowledged: Callable[[], Acknowledged]) -> list[Source]:
+        """Digests also show what the ledger does not follow. Replica reads are more exact, so they alone follow a heal."""
+        reads = _ReplicaReads(self, moment, of_all_keys=find_acknowledged().keys is None)
+        return [reads, *(super().open_sources(moment, find_acknowledged) if moment.is_quiet else ())]
 
     async def before_final_reads(self, keys: Sequence[str]) -> None:
         """Records what the replicas hold. For a key that an earlier call has read, the earlier state stays."""
@@ -104,21 +122,16 @@ class ReplicaInspector(ClientInspector):
             self._quiet |= await reader.read(new)
         if new:
             self._record(self._quiet, "quiet")
+        alone = next((key for key, nodes in new.items() if len(nodes) < 2), None)
+        if alone is not None and self.follows_writes and not self.cluster.unusable:
+            record_problem(self.recorder, "replicas", ONE_REPLICA.format(alone))
+
+    def follow_repairs(self) -> list[Source]:
+        return [_EqualCopies(self.open_reader(), self._replicas, self._read)]
 
     async def after_final_reads(self) -> None:
-        """Records what the replicas hold, once the repairs that the reads have begun are over."""
-        world = self.cluster.world
-        patience_ns = self.cluster.test.recovery_ns if self.promise.must_agree else SECOND
-        end_ns, copies, unequal = world.now_ns() + patience_ns, Copies(), self._replicas
-        with closing(self.open_reader()) as reader:
-            while unequal:
-                is_last = world.now_ns() >= end_ns
-                copies |= await reader.read(unequal)
-                unequal = {key: nodes for key, nodes in unequal.items() if _differ(copies[key])}
-                if is_last or not unequal:
-                    self._record(copies, "read")
-                    return
-                await world.sleep(OBSERVE_EVERY_NS)
+        if self._replicas:
+            self._record(self._read, "read")
 
     def _record(self, copies: Copies, stage: str) -> None:
         # If all replicas are known, checkers believe them instead of the final reads. But a write that the replicas lack
@@ -136,8 +149,35 @@ class ReplicaInspector(ClientInspector):
                 self.recorder.observe("replica", held, node=node, stage=stage)
 
 
-def _differ(copies: Mapping[str, Copy]) -> bool:
-    return len({copy.ids for copy in copies.values()}) > 1
+class _EqualCopies(Source):
+    """Reads each key on its replicas, until they hold the same. Keeps their latest `copies`."""
+
+    means = "replica reads"
+
+    def __init__(
+        self, reader: ReplicaReader, replicas: Mapping[str, tuple[str, ...]], copies: Copies
+    ) -> None:
+        super().__init__()
+        self._reader, self._unequal, self._copies = reader, dict(replicas), copies
+
+    @property
+    def has_agreed(self) -> bool:
+        return not self._unequal
+
+    async def poll(self, *, is_last: bool) -> None:
+        first = dict(islice(self._unequal.items(), 1 if self.known_ns is not None and not is_last else None))
+        await self._read(first)
+        if first.keys().isdisjoint(self._unequal):
+            await self._read(self._unequal)
+        self.known_ns = 0
+
+    async def _read(self, replicas: Mapping[str, tuple[str, ...]]) -> None:
+        self._copies |= (copies := await self._reader.read(replicas))
+        equal = {key for key, own in copies.items() if len({copy.ids for copy in own.values()}) < 2}
+        self._unequal = {key: nodes for key, nodes in self._unequal.items() if key not in equal}
+
+    def close(self) -> None:
+        self._reader.close()
 
 
 def _find_unusual(held: Mapping[str, tuple[Any, ...]]) -> list[str]:
@@ -150,11 +190,12 @@ def _list_ids(copies: Mapping[str, Copy]) -> dict[str, tuple[Any, ...]]:
     return {node: copy.ids for node, copy in copies.items()}
 
 
-class _ReplicaBacklog(Backlog):
-    source = "replica reads"
+class _ReplicaReads(Source):
+    means = "replica reads"
 
-    def __init__(self, inspector: ReplicaInspector, healed_ns: int, *, of_all_keys: bool) -> None:
+    def __init__(self, inspector: ReplicaInspector, moment: Moment, *, of_all_keys: bool) -> None:
         super().__init__()
+        healed_ns = moment.at_ns
         self._inspector, self._ledger, self._healed_ns = inspector, inspector.ledger, healed_ns
         self._now_ns = inspector.cluster.world.now_ns
         self._reader = inspector.open_reader()
@@ -164,7 +205,7 @@ class _ReplicaBacklog(Backlog):
             recent = [*dict.fromkeys([*recent, *self._ledger.unsure])]
         known = {*recent}
         self._older = [key for key in self._ledger.list_keys(-1, healed_ns) if key not in known]
-        self._sample = self._older[:: len(self._older) // SAMPLE_KEYS + 1]
+        self._sample = [] if moment.is_quiet else self._older[:: len(self._older) // SAMPLE_KEYS + 1]
         self._unread = deque([*recent, *self._sample])
         self._open = deque[str]()
         """The keys that have been read, and that a replica lacked. The next one to read comes first."""
@@ -176,28 +217,29 @@ class _ReplicaBacklog(Backlog):
         self._previous: Copies = {}
 
     @property
-    def is_empty(self) -> bool:
-        return self.known_ns is not None and not (self._open or self._unread)
+    def has_agreed(self) -> bool:
+        return not self._unread and super().has_agreed
 
-    async def update(self) -> None:
-        if self.known_ns is None:
-            while self._unread:
-                if not await self._read_batch(self._unread):
-                    return
-            self.known_ns = self._now_ns()
-            return
-        for _ in range(0, len(self._open), BATCH_KEYS):
-            keys = await self._read_batch(self._open)
-            if not keys or any(self._lags[key] for key in keys):
+    async def poll(self, *, is_last: bool) -> None:
+        is_first = self.known_ns is None
+        while self._unread:
+            if not await self._read_batch(self._unread, BATCH_KEYS):
                 return
+        self.known_ns = self.known_ns or self._now_ns()
+        count, left = 1, 0 if is_first else len(self._open)
+        while left > 0:
+            keys = await self._read_batch(self._open, min(count, left))
+            if not keys or (any(self._lags[key] for key in keys) and not is_last):
+                return
+            count, left = BATCH_KEYS, left - len(keys)
 
     def close(self) -> None:
+        super().close()
         self._reader.close()
-        self._inspector.backlog = None
 
-    async def _read_batch(self, queue: deque[str]) -> list[str]:
+    async def _read_batch(self, queue: deque[str], count: int) -> list[str]:
         """Reads the next keys of a queue, and returns them. Returns none if a node did not answer."""
-        keys = [queue[at] for at in range(min(BATCH_KEYS, len(queue)))]
+        keys = [*islice(queue, count)]
         for key in (key for key in keys if key not in self._replicas):
             if (nodes := await self._reader.find_replicas(key)) is None:
                 self.silent = self.nodes
@@ -218,6 +260,7 @@ class _ReplicaBacklog(Backlog):
                 if key in self._sample:
                     self._unread += [each for each in self._older if each not in self._sample]
                     self._sample = []
+        self.missing = [*self._missing]
         return keys
 
     def _follow(self, key: str, copies: dict[str, Copy], asked_ns: int) -> bool:

@@ -5,13 +5,15 @@ from collections.abc import Sequence
 
 from sunder.harness.core.cluster.formation import REFUSAL_S
 from sunder.harness.core.rounds.reads import read_keys
+from sunder.harness.core.rounds.watcher import Watcher
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.guarantees import WHOLE_READS
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.generator import SECOND
 from sunder.history.op import READER
 
 
-async def read_final_state(session: Session, late_keys: Sequence[str]) -> None:
+async def read_final_state(session: Session, watcher: Watcher, late_keys: Sequence[str]) -> None:
     """Reads the state of every node, then every key through the cluster, then the state of every node again.
 
     `late_keys` are those that clients used after the heal.
@@ -19,6 +21,8 @@ async def read_final_state(session: Session, late_keys: Sequence[str]) -> None:
     keys = [*dict.fromkeys([*session.list_final_keys(), *late_keys])]
     await session.inspector.before_final_reads(keys)
     await _read(session, await _read_through_every_node(session, keys), READER, session.world.nodes)
+    for source in session.inspector.follow_repairs():
+        await watcher.await_agreement(source, is_owed=watcher.promise.must_agree, shares_rest=True)
     await session.inspector.after_final_reads()
     if session.test.world.pacing.polls_nodes:
         await session.nemesis.probes.probe()  # a node may have exited since the recovery
@@ -53,9 +57,10 @@ async def _read(
     session: Session, keys: Sequence[str], name: str, nodes: Sequence[str], *, is_brief: bool = False
 ) -> list[str]:
     """Makes the final read of each key through one of these nodes. Returns the keys for which this failed."""
-    # A final read may take a lock or move a position, so it has a connection of its own.
+    # Other final reads may take a lock or move a position, so each has a connection of its own.
+    changes_nothing = session.workload.final_f in WHOLE_READS
     clients = [
-        session.open_client(f"{name}/{number}" if number else name, nodes, keeps_connection=False)
+        session.open_client(f"{name}/{number}" if number else name, nodes, keeps_connection=changes_nothing)
         for number in range(session.test.world.pacing.readers_max)
     ]
     seconds = Timing.of(session.database).last_read_seconds

@@ -1,17 +1,18 @@
 """The recovery at the end of a run: all faults have ended, and the cluster serves every kind of operation again."""
 
-from collections.abc import Sequence
 from contextlib import suppress
 
 from sunder.checkers.dynamo.lost_writes import lacks_writes
 from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.rounds.comparison import Comparison, InspectedComparison, KeyComparison
+from sunder.harness.core.replicas.inspected import Repairs
+from sunder.harness.core.rounds.answers import Answers, LacksWrite
+from sunder.harness.core.rounds.comparisons import Comparisons
 from sunder.harness.core.rounds.late_operations import RECOVERY_NS_MIN, perform_every_kind
 from sunder.harness.core.rounds.settle import QUICK_KEYS_MAX
-from sunder.harness.core.rounds.stopwatch import Stopwatch
+from sunder.harness.core.rounds.watcher import Watcher
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import Checks, compares_replicas
-from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Moment
 from sunder.history.cluster_state import EXITED
 from sunder.history.excerpt import Excerpt
 from sunder.history.history import History, Undecidable
@@ -22,34 +23,38 @@ RETIRED_KEYS_MAX = 600
 """At most this many retired keys are compared too, if the run no longer knows all of its keys."""
 
 
-async def recover(session: Session, stopwatch: Stopwatch | None) -> dict[str, list[str]]:
+async def recover(
+    session: Session, watcher: Watcher, comparisons: Comparisons, rest: Moment
+) -> dict[str, list[str]]:
     """Waits until all nodes serve clients and all replicas agree, or until the time for this is over.
 
     Returns for each workload the keys that clients used after the heal.
     """
+    if watcher.comes_before_reads:  # every read from here on may repair a replica
+        await watcher.await_replicas(rest)
+        for part in session.parts():
+            await session.inspector.before_final_reads(part.list_final_keys())
     parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
-    comparison = Comparison(session, stopwatch)
-    if parts:
-        keys = [(part, key) for part in parts for key in _choose_keys(part, must_agree=comparison.must_agree)]
-        comparison = await _compare_keys(session, stopwatch, keys)
-    elif stopwatch and session.test.observes and session.inspector.sees_differences:
-        comparison = InspectedComparison(session, stopwatch, is_loaded=False, is_last=True)
-    comparing = session.world.spawn(comparison.run(), name="comparison")
-    try:
-        late_keys = await _wait_for_nodes(session)
-        comparison.nodes_are_back()
+    must_agree = watcher.promise.must_agree
+    keys = [(part, key) for part in parts for key in _choose_keys(part, must_agree=must_agree)]
+    lacks_write = await _suspect_lost_writes(session) if parts and watcher.promise.judges_losses else None
+    async with comparisons.comparing(keys, rest, lacks_write, is_last=True) as comparison:
+        late_keys, absent = await _wait_for_nodes(session, rest)
+        comparison.ready_ns = session.world.now_ns()
         # These writes came after the heal, so they do not count for the convergence time.
         if keys := [(part, key) for part in parts for key in late_keys.get(part.workload.name, ())]:
-            late = await _compare_keys(session, None, keys)
-            late.nodes_are_back()
-            await late.run()
-            late.record_differences()
-        await comparing
-    finally:
-        comparing.cancel()
-    if isinstance(comparison, KeyComparison):
+            lacks_write = lacks_write and await _suspect_lost_writes(session)
+            (await comparisons.await_answers(keys, lacks_write, is_last=True)).record_differences()
+        await watcher.await_agreement(
+            Repairs(session.inspector), is_owed=not absent.keys() >= {*session.world.nodes}
+        )
+    session.inspector.after_recovery()
+    if absent:
+        session.recorder.observe("absent", absent)
+    if isinstance(comparison, Answers):
         comparison.record_summary()
         comparison.record_differences()
+    await watcher.end_heal(gives_up=True)
     return late_keys
 
 
@@ -65,15 +70,12 @@ def _choose_keys(part: Session, *, must_agree: bool) -> list[str]:
     return keys if needs_all else keys[-QUICK_KEYS_MAX:]
 
 
-async def _compare_keys(
-    session: Session, stopwatch: Stopwatch | None, keys: Sequence[tuple[Session, str]]
-) -> KeyComparison:
-    """Prepares a comparison that also waits for acknowledged writes, if their loss would be an anomaly."""
-    comparison = KeyComparison(session, stopwatch, keys)
-    if comparison.judges_losses:
-        with suppress(Undecidable):  # the checker reports this
-            comparison.await_writes(lacks_writes(await _read_recent_history(session)), is_last=True)
-    return comparison
+async def _suspect_lost_writes(session: Session) -> LacksWrite | None:
+    """Returns a function that says whether an answer lacks an acknowledged write that the run has not awaited yet."""
+    with suppress(Undecidable):  # the checker reports this
+        lacks_write = lacks_writes(await _read_recent_history(session))
+        return lambda key, ids: lacks_write(key, ids) and not session.ledger.has_awaited(key, ids)
+    return None
 
 
 async def _read_recent_history(session: Session) -> History:
@@ -82,11 +84,14 @@ async def _read_recent_history(session: Session) -> History:
     return Excerpt(session.header, (await session.ask_judge("latest")).latest)
 
 
-async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
-    """Waits until all nodes serve clients, the cluster has formed, and the inspector sees no unfinished repairs."""
+async def _wait_for_nodes(session: Session, rest: Moment) -> tuple[dict[str, list[str]], dict[str, str]]:
+    """Waits until all nodes serve clients, and the cluster has formed. Then uses each workload once more.
+
+    Returns the keys that each workload has used, and the nodes that are absent.
+    """
     test, world = session.test, session.world
     late_keys, began, in_a_row, formed = dict[str, list[str]](), world.now_ns(), 0, False
-    quiet_ns = began
+    quiet_ns = rest.at_ns
     absent: dict[str, str] = {}
     late: set[str] = set()
     """The absent nodes that may still come back."""
@@ -98,7 +103,8 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
     }
     awaited, was_late = [CLUSTER], False
     while world.now_ns() - began < max((limits_ns[each] for each in awaited), default=test.recovery_ns):
-        await world.sleep(OBSERVE_EVERY_NS)
+        # The pause also lets the comparison look at the replicas before clients write again.
+        await world.sleep(0 if session.has_failed.is_set() and not was_late else OBSERVE_EVERY_NS)
         absent = await world.absent()
         late = {node for node, reason in absent.items() if reason != EXITED}
         formed = await session.cluster.formation.has_formed()
@@ -110,19 +116,16 @@ async def _wait_for_nodes(session: Session) -> dict[str, list[str]]:
             late_keys = await _use_workloads(session)
             if isinstance(session.workload, PassThrough):  # it has written keys that the final reads need
                 quiet_ns = world.now_ns()
-        recovered = formed and not late and await session.inspector.is_settled()
-        in_a_row = in_a_row + 1 if recovered else 0
-        if in_a_row >= 2 and world.now_ns() - quiet_ns >= RECOVERY_NS_MIN:
+        in_a_row = 0 if awaited else in_a_row + 1
+        is_calm = in_a_row >= 2 and world.now_ns() - quiet_ns >= RECOVERY_NS_MIN
+        if is_calm or (in_a_row and session.has_failed.is_set()):
             break
         if absent.keys() >= {*world.nodes} and not late:
             break  # no node can come back
     patience.give_up(began, *awaited)
     if late and formed and not late_keys:
         late_keys = await _use_workloads(session)
-    session.inspector.after_recovery()
-    if absent:
-        session.recorder.observe("absent", absent)
-    return late_keys
+    return late_keys, absent
 
 
 async def _use_workloads(session: Session) -> dict[str, list[str]]:

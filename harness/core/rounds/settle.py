@@ -2,36 +2,32 @@
 
 sunder reads from the victims of the faults at once, because a node that has just come back is the most likely to give a
 stale answer. Meanwhile, it waits for service, and compares all members. Then it reads the keys of this round and some
-older ones. If the database's reads may repair replicas, the heal timer observes these before any of those reads.
+older ones. If the database's reads may repair replicas, the watcher observes these before any of those reads.
 
 A read is marked as `settled` if an acknowledged write that it lacks is certainly lost: the replicas have agreed on its key,
 and no write of it can still be on its way. So a run that stops early has judged its earlier rounds.
 """
 
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager
 from functools import cache
 
 from sunder.checkers.dynamo.lost_writes import lacks_writes
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.keys import OLDER_KEYS, can_retire
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.rounds.comparison import (
-    PATIENCE_NS,
-    SHORT_PATIENCE_NS,
-    Comparison,
-    InspectedComparison,
-    KeyComparison,
-    LacksWrite,
-)
-from sunder.harness.core.rounds.heal_timer import HealTimer
+from sunder.harness.core.replicas.inspected import Comparison
+from sunder.harness.core.rounds.answers import Answers, LacksWrite
+from sunder.harness.core.rounds.comparisons import Comparisons
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.rounds.reads import audit
-from sunder.harness.core.rounds.stopwatch import Stopwatch
+from sunder.harness.core.rounds.watcher import Watcher
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_replicas
-from sunder.harness.core.spec.parts import Replication, Tolerance
+from sunder.harness.core.spec.inspector import Moment
+from sunder.harness.core.spec.parts import Tolerance
 from sunder.history.cluster_state import EXITED
-from sunder.history.generator import SECOND
+from sunder.history.generator import MS, SECOND
 from sunder.history.history import Undecidable
 from sunder.history.journal import read_journal
 from sunder.nemeses.fault import Evidence
@@ -48,6 +44,9 @@ If lost writes are judged, such a run still reads the keys that the round has wr
 that lack a write.
 """
 
+NODES_PAUSE_NS_MIN, NODES_PAUSE_SHARE = 50 * MS, 0.04
+"""The pause between two looks at nodes that are not back yet, and its share of the time so far."""
+
 VICTIM_KEYS = 3
 """The number of keys that each victim is asked for."""
 
@@ -55,11 +54,9 @@ VICTIM_KEYS = 3
 class Examiner:
     """Examines the cluster after each round."""
 
-    def __init__(self, session: Session, load: Load, timer: HealTimer) -> None:
-        self._session, self._load, self._timer = session, load, timer
-        self._patience_ns = PATIENCE_NS
-        self._stopwatch: Stopwatch | None = None
-        self._judges_losses = Comparison(session, None).judges_losses and not session.is_soak
+    def __init__(self, session: Session, load: Load, watcher: Watcher, comparisons: Comparisons) -> None:
+        self._session, self._load, self._watcher, self._comparisons = session, load, watcher, comparisons
+        self._judges_losses = watcher.promise.judges_losses and not session.is_soak
         """Whether the reads after a round judge its writes. In a soak, the participant `Audits` does that."""
 
     async def settle(self, participants: Participant) -> None:
@@ -74,68 +71,77 @@ class Examiner:
 
     async def _examine(self, participants: Participant) -> str:
         """Returns why the run cannot go on, or ""."""
-        session, world = self._session, self._session.world
+        session, world, watcher = self._session, self._session.world, self._watcher
         step = session.nemesis.begin_settle()  # records the step, and calls `Plan.begin_settle`
         await session.nemesis.heal_all()
         began_ns = world.now_ns()
         problem = await start_exited_nodes(session, may_replace=self._load.round.has_more)
-        stopwatch = self.start_stopwatch()  # times the convergence
-        difference = ""
-        if self._timer.comes_before_reads:
-            problem = problem or await self._await_nodes(stopwatch)
-            if not problem:
-                difference = await self._timer.await_replicas(
-                    self._load.stopped_ns, is_loaded=session.is_soak
-                )
-        # Each workload has its own part of the session. No keys are read after the last round, because reads could
-        # repair damage that the final checks must see.
-        parts = [part for part in session.parts() if can_retire(part.workload) and self._load.round.has_more]
-        keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
-        further = [(part, self._list_written_keys(part, own)) for part, own in keys]
-        lacks_write = self._suspect_lost_writes()
-        comparison = self._choose_comparison(stopwatch)
-        if self._judges_losses and keys and isinstance(comparison, KeyComparison):
-            comparison.await_writes(lacks_write, is_last=False)
-        tasks = [  # an audit reads keys through a client of sunder's own
-            world.spawn(
-                audit(part, own[:VICTIM_KEYS], [node], patience_seconds=self._find_patience_seconds(node)),
-                name="victim",
-            )
-            for node in dict.fromkeys(reversed(session.nemesis.effects.victims))
-            for part, own in keys
-        ]
-        tasks.append(world.spawn(comparison.run(), name="comparison"))
-        try:
-            if not self._timer.comes_before_reads:
-                problem = problem or await self._await_nodes(stopwatch)
-            comparison.nodes_are_back()
-            if self._load.round.has_more and not problem:
-                problem = await participants.after_round(
-                    self._load.round.number, is_loaded=self._session.is_soak
-                )
-            for task in tasks:
-                await task
-        finally:
-            for task in tasks:
-                task.cancel()
-        session.cluster.patience.give_up(began_ns, *comparison.silent)
-        problem = problem or await self._judge(comparison, difference)
-        read = 0
-        for (part, own), (_, more) in () if problem else zip(keys, further, strict=True):
-            read += await self._read_keys(part, own, more, comparison, lacks_write)
+        rest, read = watcher.find_rest(self._load.stopped_ns), 0
+        if watcher.comes_before_reads:
+            problem = problem or await self._await_nodes()
+            if self._load.round.has_more and not problem:  # otherwise, the end of the run follows at once
+                await watcher.await_replicas(rest, is_loaded=session.is_soak)
+                problem = self._describe(watcher.proof)
+        if not watcher.comes_before_reads or (self._load.round.has_more and not problem):
+            problem, read = await self._compare_and_read(participants, rest, problem)
         found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
         found |= {"problem": problem} if problem else {}
         evidence = Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
         session.nemesis.end_settle(step, evidence)
         return problem
 
-    def start_stopwatch(self) -> Stopwatch:
-        """Returns a stopwatch for the current round. If the round already has one, resumes it."""
-        load, earlier = self._load, self._stopwatch
-        if earlier is not None and earlier.round == load.round.number:
-            return earlier.resume()
-        self._stopwatch = Stopwatch(self._session, load.round.number, load.stopped_ns)
-        return self._stopwatch
+    async def _compare_and_read(
+        self, participants: Participant, rest: Moment, problem: str
+    ) -> tuple[str, int]:
+        """Returns why the run cannot go on, or "", and the number of keys that were read."""
+        session, round, began_ns = self._session, self._load.round, self._session.world.now_ns()
+        # Each workload has its own part of the session. No keys are read after the last round, because reads could
+        # repair damage that the final checks must see.
+        parts = [part for part in session.parts() if can_retire(part.workload) and round.has_more]
+        keys = [(part, self._choose_keys(part, READ_KEYS_MAX)) for part in parts]
+        further = [self._list_written_keys(part, own) for part, own in keys]
+        compared = [
+            (part, key)
+            for part in session.parts()
+            if compares_replicas(session.database, part.workload)
+            for key in self._choose_keys(part, COMPARED_KEYS_MAX)
+        ]
+        lacks_write = self._suspect_lost_writes()
+        awaited = lacks_write if self._judges_losses and keys else None
+        async with (
+            self._reading_victims(keys),
+            self._comparisons.comparing(compared, rest, awaited, is_last=False) as comparison,
+        ):
+            if not self._watcher.comes_before_reads:
+                problem = problem or await self._await_nodes()
+        session.cluster.patience.give_up(began_ns, *comparison.silent)
+        problem = problem or await self._judge(comparison)
+        if round.has_more:
+            problem = problem or await self._comparisons.compare_members(round.number)
+            problem = problem or await participants.after_round(round.number, is_loaded=session.is_soak)
+        read = 0
+        for (part, own), more in () if problem else zip(keys, further, strict=True):
+            read += await self._read_keys(part, own, more, comparison, lacks_write)
+        return problem, read
+
+    @asynccontextmanager
+    async def _reading_victims(self, keys: Sequence[tuple[Session, Sequence[str]]]) -> AsyncGenerator[None]:
+        """Reads some keys through each victim of the round. The end of the context waits for these reads."""
+        tasks = [
+            self._session.world.spawn(
+                audit(part, own[:VICTIM_KEYS], [node], patience_seconds=self._find_patience_seconds(node)),
+                name="victim",
+            )
+            for node in dict.fromkeys(reversed(self._session.nemesis.effects.victims))
+            for part, own in keys
+        ]
+        try:
+            yield
+            for task in tasks:
+                await task
+        finally:
+            for task in tasks:
+                task.cancel()
 
     def _find_patience_seconds(self, victim: str) -> float:
         """Returns how long to retry the reads from a victim, so that it has time to rejoin the cluster.
@@ -168,14 +174,17 @@ class Examiner:
     ) -> int:
         """Reads the keys of a round, so that checkers can judge them. Returns how many could be read."""
         keys = [*compared, *further]
-        timer, ledger = self._timer, part.ledger
-        may_settle = self._judges_losses and (timer.has_seen_agreement or not timer.comes_before_reads)
+        watcher, ledger = self._watcher, part.ledger
+        may_settle = self._judges_losses and (watcher.has_seen_agreement or not watcher.comes_before_reads)
         settled = {key for key in keys if may_settle and comparison.is_settled(key)}
         meta = {"settled": True, **comparison.settled_quorum}
         unread = await audit(part, keys, meta=dict.fromkeys(settled, meta))
-        if may_settle and isinstance(comparison, KeyComparison):
+        if may_settle and isinstance(comparison, Answers):
             read = (key for key in keys if key not in unread and key in ledger.answers)
-            lacking = [key for key in read if lacks_write(key, ledger.answers[key])]
+            shown = {key: ledger.answers[key] for key in read}
+            lacking = [
+                key for key, ids in shown.items() if ledger.has_awaited(key, ids) or lacks_write(key, ids)
+            ]
             settled |= await self._await_writes(part, [key for key in lacking if key in further], lacks_write)
             # As in the final reads, a write is lost only if no node shows it. The nodes may have agreed by chance.
             lacking = [key for key in lacking if key in settled]
@@ -188,12 +197,10 @@ class Examiner:
         """Compares keys whose answers lack a write, and waits for it. Returns the keys that have settled."""
         if not keys:
             return set()
-        comparison = KeyComparison(self._session, None, [(part, key) for key in keys])
-        comparison.patience_ns = self._patience_ns
-        comparison.await_writes(lacks_write, is_last=False)
-        comparison.nodes_are_back()
-        await comparison.run()
-        return {*filter(comparison.is_settled, keys)}
+        answers = await self._comparisons.await_answers(
+            [(part, key) for key in keys], lacks_write, is_last=False
+        )
+        return {*filter(answers.is_settled, keys)}
 
     def _suspect_lost_writes(self) -> LacksWrite:
         """Returns a function that says whether the ids of an answer lack an acknowledged write of their key.
@@ -211,25 +218,7 @@ class Examiner:
 
         return lambda key, ids: session.ledger.may_lack_write(key, ids) and read_history()(key, ids)
 
-    def _choose_comparison(self, stopwatch: Stopwatch) -> Comparison:
-        session, cluster = self._session, self._session.cluster
-        parts = [part for part in session.parts() if compares_replicas(session.database, part.workload)]
-        comparison = Comparison(session, stopwatch)
-        if keys := [(part, key) for part in parts for key in self._choose_keys(part, COMPARED_KEYS_MAX)]:
-            # If every node has served reads before the first fault, none of them is a standby.
-            formed, members = cluster.formation.first, {*session.world.nodes} - cluster.unusable
-            is_symmetric = formed is not None and {formed.writer, *formed.saw} >= {*session.world.nodes}
-            comparison = KeyComparison(session, stopwatch, keys, members if is_symmetric else ())
-        elif session.inspector.sees_differences:
-            is_loaded = self._session.is_soak
-            comparison = InspectedComparison(session, stopwatch, is_loaded=is_loaded, is_last=False)
-            # The heal timer enforces the limit for the convergence time, which applies only to acknowledged writes.
-            if self._timer.is_in_use:
-                comparison.must_agree = Replication.of(session.database).converges
-        comparison.patience_ns = self._patience_ns
-        return comparison
-
-    async def _await_nodes(self, stopwatch: Stopwatch) -> str:
+    async def _await_nodes(self) -> str:
         """Waits until all nodes serve clients, and the cluster has formed. Returns what is wrong if that takes too long."""
         session, world = self._session, self._session.world
         patience, began_ns = session.cluster.patience, world.now_ns()
@@ -244,28 +233,26 @@ class Examiner:
                 return ""
             if world.now_ns() >= began_ns + limit_ns:
                 break
-            await world.sleep(stopwatch.pause_ns)
+            await world.sleep(max(NODES_PAUSE_NS_MIN, int((world.now_ns() - began_ns) * NODES_PAUSE_SHARE)))
         patience.give_up(began_ns, *(late or [CLUSTER]))
         if late:
             return f"{', '.join(late)} did not serve clients for {limit_ns / SECOND:g} s ({next(iter(late.values()))})"
         return f"the cluster did not form for {limit_ns / SECOND:g} s{session.cluster.formation.problem}"
 
-    async def _judge(self, comparison: Comparison, difference: str) -> str:
-        """Returns why the run cannot go on after this comparison, or "". The heal timer may have seen a `difference`."""
-        if isinstance(comparison, KeyComparison):
-            self._session.keys.wanted += comparison.differing_keys if comparison.must_agree else []
-            for node, error in comparison.silent.items():
-                return f"{node} did not answer reads for {self._session.test.recovery_time_seconds:g} s ({error})"
-        has_waited = comparison.must_agree or not self._session.is_soak
-        difference = (
-            await self._timer.end_round(gave_up=has_waited and bool(comparison.difference)) or difference
-        )
-        difference = difference or (comparison.difference if comparison.must_agree else "")
-        if difference and "convergence" not in self._session.header.waived:
-            return f"{difference} when the time for the recovery was over"
-        if comparison.difference:
-            self._patience_ns = SHORT_PATIENCE_NS
-        return ""
+    async def _judge(self, comparison: Comparison) -> str:
+        """Returns why the run cannot go on after this comparison, or ""."""
+        session, must_agree = self._session, self._comparisons.must_agree(comparison)
+        if isinstance(comparison, Answers):
+            session.keys.wanted += comparison.differing_keys if must_agree else []
+            for node in comparison.silent:
+                error = comparison.errors[node]
+                return f"{node} did not answer reads for {session.test.recovery_time_seconds:g} s ({error})"
+        has_waited = must_agree or not session.is_soak
+        await self._watcher.end_heal(gives_up=has_waited and bool(comparison.difference))
+        return self._describe(self._watcher.proof or (comparison.difference if must_agree else ""))
+
+    def _describe(self, difference: str) -> str:
+        return difference and f"{difference} when the time for the recovery was over"
 
 
 async def start_exited_nodes(session: Session, *, may_replace: bool = False) -> str:

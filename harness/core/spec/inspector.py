@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from sunder.checkers.health.agreement import Source, Unit
+from sunder.checkers.health.agreement import After, Means, Unit
 from sunder.harness.core.spec.cluster import Cluster
-from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.recorder import Recorder
 
 OBSERVE_EVERY_NS = 499_999_999
@@ -33,47 +33,89 @@ class Acknowledged:
     """Returns the ids of those puts that a replica with these values lacks, judged by what their clients had read."""
 
 
+class Moment(NamedTuple):
+    """The time from which a convergence time counts."""
+
+    round: int
+    at_ns: int
+    after: After = "heal"
+    is_quiet: bool = False
+    """Whether the clients rest from then on."""
+
+
 @dataclass
 class Lag:
-    """A replica of a key that lacked an acknowledged write after a heal. The times are those of the run."""
+    """A replica of a key that was behind after a moment. The times are those of the run."""
 
     node: str
     key: str
-    """Empty if the key is unknown."""
+    """Either may be empty if it is unknown."""
     lacked_ns: int
-    """The latest time at which it certainly still lacked such a write."""
+    """The latest time at which it certainly was still behind."""
     arrived_ns: int | None = None
-    """The time by which it had all these writes, or newer ones that replace them. None while it still lacks one."""
+    """The time by which it had caught up. None while it is behind."""
     cause: str = ""
-    """The mechanism that delivered the last of these writes, such as "a hint"."""
+    """The mechanism that delivered its last write, such as "a hint"."""
 
 
-class Backlog:
-    """The acknowledged writes that replicas lacked after one heal."""
+class Source:
+    """One way to observe the replicas after a moment. It never waits: the watcher polls it, and sets all time limits."""
 
-    source: Source = "change log"
+    means: Means = "change log"
     unit: Unit = "keys"
+    looks_back = False
+    """Whether a poll also shows what has happened since the previous one, with exact times."""
+    pause_ns_min = 50_000_000
+    note = ""
+    """Why no better source serves the run."""
 
     def __init__(self) -> None:
         self.lags: list[Lag] = []
+        self.missing: Collection[str] = ()
+        """The keys of which all replicas lack an acknowledged write. It may still arrive, and is otherwise lost."""
         self.nodes: tuple[str, ...] = ()
-        """The nodes that are followed."""
+        """The nodes that are compared."""
         self.silent: tuple[str, ...] = ()
-        """The nodes whose first answer is still missing."""
+        """The nodes whose answers are needed, but missing."""
         self.known_ns: int | None = None
-        """The time since which the lags are known: the heal, or later. None until all nodes have answered."""
+        """The time since which the lags are known. None until all nodes have answered."""
         self.written_ns: int | None = None
         """When clients last wrote, if their writes cannot be told from those before the heal. The time then counts from there."""
+        self.changed_ns: int | None = None
+        """When the nodes last made visible progress. A source that sets it gets more time while that goes on."""
+        self.is_hopeless = False
+        """Whether further polls could not show an agreement."""
+        self.is_confirming = False
+        """Whether the replicas seem to agree, and further polls only have to confirm that."""
+        self.ready_ns = 0
+        """Since when its nodes should answer. The watcher does not give up before."""
+        self.proof = ""
+        """A difference that has broken a guarantee of this source's own."""
+        self.is_closed = False
 
     @property
-    def is_empty(self) -> bool:
+    def has_agreed(self) -> bool:
         return self.known_ns is not None and all(lag.arrived_ns is not None for lag in self.lags)
 
-    async def update(self) -> None:
-        """Asks the nodes, and updates the fields. It must repair no replica, and record nothing."""
+    @property
+    def is_done(self) -> bool:
+        """Whether nothing is left to wait for."""
+        return self.has_agreed and not self.missing
+
+    @property
+    def awaits_nodes(self) -> bool:
+        """Whether silent nodes must get the whole recovery time, because the run cannot go on without them."""
+        return False
+
+    async def poll(self, *, is_last: bool) -> None:
+        """Asks the nodes once, and updates the fields. Unless it `is_last`, it may stop at the first difference."""
+
+    def describe(self, lag: Lag, after: After) -> str:
+        return f"{lag.node} still lacked a write of {lag.key}{' from before the heal' if after == 'heal' else ''}"
 
     def close(self) -> None:
-        """Called after the last update."""
+        """Called after the last poll."""
+        self.is_closed = True
 
 
 class Inspector:
@@ -97,13 +139,6 @@ class Inspector:
         """Returns the nodes that store each key, for faults that aim at `primaries of KEY`. None if they are unknown."""
         return None
 
-    async def await_repairs(self, limit_ns: int) -> Mapping[str, object]:
-        """Waits until every replica has all earlier writes, for the step `quiesce`. Called only if the database `converges`.
-
-        Returns what is still missing after `limit_ns`, by kind. All values are empty if nothing is missing.
-        """
-        raise Unsupported("this database cannot show whether its replicas agree")
-
     @property
     def sees_differences(self) -> bool:
         return type(self).find_differences is not Inspector.find_differences
@@ -111,7 +146,8 @@ class Inspector:
     async def find_differences(self) -> Collection[str] | None:
         """Returns the parts of the data, such as token ranges, whose replicas differ now. None if that is unknown.
 
-        This measures how long quiet replicas need to agree after each round. It is called often, so it should record nothing.
+        This measures how long quiet replicas need to agree after each round. If the database `converges`, the step `quiesce`
+        waits for it too. It is called often, so it should record nothing.
         """
         return None
 
@@ -141,13 +177,15 @@ class Inspector:
     def follows_writes(self) -> bool:
         return type(self).follow_writes is not Inspector.follow_writes
 
-    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
-        """Returns the backlog of a heal. This measures the convergence time while clients go on.
+    def follow_writes(
+        self, moment: Moment, find_acknowledged: Callable[[], Acknowledged]
+    ) -> Sequence[Source]:
+        """Returns the sources that show when the replicas get the writes before a moment. None of them may repair a replica.
 
         `find_acknowledged` knows only the writes that have begun so far. So call it again after the nodes have
         answered.
         """
-        raise Unsupported("this database cannot show which writes its replicas have")
+        return ()
 
     async def is_settled(self) -> bool:
         """Whether the nodes have finished their repairs. The recovery lasts until this is True twice in a row."""
@@ -158,6 +196,10 @@ class Inspector:
 
     async def before_final_reads(self, keys: Sequence[str]) -> None:
         """Records what the nodes store. This comes first, because reads may repair replicas and hide differences."""
+
+    def follow_repairs(self) -> Sequence[Source]:
+        """Returns the sources that show when the repairs are over which the final reads have begun."""
+        return ()
 
     async def after_final_reads(self) -> None:
         """Records what the reads have changed."""

@@ -10,6 +10,9 @@ The vector clocks say whether a replica has an owed version. In two cases they c
 writes decide: if a truncated clock lacks the version's actor, and if an unacknowledged write has replaced an acknowledged
 one on all nodes that had it.
 
+If all primary replicas hold the same without an owed version, and no hint has it, none of them is behind: the write is
+missing. It counts as a lag only if it still arrives.
+
 Weak spots: a write is not followed if no node has any trace of it; the checker `lost_writes` judges that. Tombstones have
 no ids, so they are followed only for keys whose deletes were all acknowledged.
 """
@@ -19,7 +22,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from sunder.harness.core.spec.inspector import Acknowledged, Backlog, Lag
+from sunder.harness.core.spec.inspector import Acknowledged, Lag, Source
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.databases.dynamo.probe import BUCKET, PROBE_TIMEOUT_NS, Probe
 from sunder.store import versions
@@ -72,7 +75,9 @@ class Rings:
         return self._primaries
 
 
-class DynamoBacklog(Backlog):
+class ChangeLogs(Source):
+    looks_back = True
+
     def __init__(
         self,
         probes: Mapping[str, Probe],
@@ -93,11 +98,48 @@ class DynamoBacklog(Backlog):
         """The replicas that still lack a write, by node and key."""
         self._seen_ns: dict[str, int] = {}
         """For each node, the time until which its changes are known."""
+        self._first_known_ns = 0
+        self._lags: list[Lag] = []
+        """All lags, also those of missing writes."""
+        self._held: dict[tuple[str, str], tuple[Record, int]] = {}
+        """The latest record of each replica of an open key, and the time by which it had this record."""
+        self._hinted: dict[str, list[str]] = {}
+        """The keys for which each node has kept a hint since the heal."""
+        self._equal_ns: dict[str, int] = {}
+        """For each key with a missing write, the time by which its replicas were equal."""
 
-    async def update(self) -> None:
+    async def poll(self, *, is_last: bool) -> None:
         if self.known_ns is None:
             await self._begin()
-            return
+        else:
+            await self._ask_again()
+        await self._find_missing()
+        self.missing = [key.removeprefix(PREFIX) for key in self._equal_ns]
+        self.lags = [lag for lag in self._lags if PREFIX + lag.key not in self._equal_ns]
+        if self.known_ns is not None:
+            self.known_ns = max([self._first_known_ns, *self._equal_ns.values()])
+
+    async def _find_missing(self) -> None:
+        """Finds the keys whose replicas agree without an owed version, and those in which it has turned up again."""
+        equal: list[str] = []
+        for key in dict.fromkeys(key for _, key in self._open):
+            records = [self._held.get((node, key), (EMPTY, 0))[0] for node in self._primaries[key]]
+            if any(self._has_all(key, each, self._owed[key]) for each in records):
+                self._equal_ns.pop(key, None)
+            elif key not in self._equal_ns and len({frozenset(each.versions) for each in records}) == 1:
+                equal.append(key)
+        asked = {node: keys for node, keys in self._hinted.items() if not {*keys}.isdisjoint(equal)}
+        for node, answer in (await self._ask(asked, only_changes=False)).items():
+            self._hinted[node] = [*answer.report.hints]
+        for key in equal:
+            if not any(key in keys for keys in self._hinted.values()):
+                self._equal_ns[key] = max(
+                    self._held.get((node, key), (EMPTY, 0))[1] for node in self._primaries[key]
+                )
+        still_open = {key for _, key in self._open}
+        self._equal_ns = {key: at_ns for key, at_ns in self._equal_ns.items() if key in still_open}
+
+    async def _ask_again(self) -> None:
         wanted: dict[str, dict[str, None]] = {}
         for _, key in self._open:
             for node in self._primaries[key]:
@@ -136,7 +178,8 @@ class DynamoBacklog(Backlog):
             for node in self._primaries[key]:
                 self._open[node, key] = Lag(node, key.removeprefix(PREFIX), self._healed_ns)
         self.nodes = tuple(answers)
-        self.known_ns = max(
+        self._hinted = {node: [*answer.report.hints] for node, answer in answers.items()}
+        self.known_ns = self._first_known_ns = max(
             self._healed_ns, *(each.answered_ns - each.report.age_ns for each in answers.values())
         )
         self._follow(answers)
@@ -177,7 +220,10 @@ class DynamoBacklog(Backlog):
                 del self._open[node, key]
             was_behind = lag.arrived_ns is None or (lag.cause and lag.arrived_ns > self._healed_ns)
             if was_behind and node not in self._seen_ns:
-                self.lags.append(lag)
+                self._lags.append(lag)
+        for node, key in {(each, own) for _, own in self._open for each in self._primaries[own]}:
+            if node in answers and (states := answers[node].report.states.get(key)):
+                self._held[node, key] = states[-1].record, answers[node].answered_ns - states[-1].age_ns
         self._seen_ns |= {node: answer.asked_ns for node, answer in answers.items()}
 
     def _extend(self, lag: Lag, answer: _Answer, owed: _Owed, states: Sequence[State] | None) -> None:

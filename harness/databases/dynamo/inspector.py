@@ -8,18 +8,20 @@ from contextlib import closing, suppress
 from typing import Any
 
 from sunder.harness.common.options import struct_of
+from sunder.harness.core.replicas.inspected import Hints
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.inspector import (
     OBSERVE_EVERY_NS,
     POLLS_BYTES_MAX,
     Acknowledged,
-    Backlog,
     Inspector,
+    Moment,
+    Source,
 )
 from sunder.harness.core.spec.parts import Choices, Replication
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.spec.transport import Refused, Silence
-from sunder.harness.databases.dynamo.backlog import DynamoBacklog, Rings
+from sunder.harness.databases.dynamo.backlog import ChangeLogs, Rings
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.history import capture
@@ -35,8 +37,6 @@ HINTS = "hints"
 
 STORED = "stored"
 """The same for the probes that read single keys."""
-
-POLL_EVERY_NS = 250_000_000
 
 OVERLAP_NS = 100_000_000
 """How much further back each poll asks, because a node measures ages from the moment at which the request arrives."""
@@ -106,29 +106,10 @@ class DynamoInspector(Inspector):
                 continue
         return None
 
-    async def await_repairs(self, limit_ns: int) -> dict[str, object]:
-        """Waits until all earlier acknowledged writes have reached their primary replicas, but at most for `limit_ns`.
-
-        Returns the nodes that may still have old hints, and the token ranges that may still differ.
-
-        First, each node must report at least once that it has no hints. Then the replicas of each token range must be
-        equal at least once. Hints and differences that appear later come from later writes.
-        """
-        deadline_ns = self._world.now_ns() + limit_ns
-        with_hints = set(self._probes)
-        differing: set[str] | None = None
-        while True:
-            for node in sorted(with_hints):
-                if await self._ask(self._probes[node], "hints") == []:
-                    with_hints.discard(node)
-            if not with_hints:
-                now = await self._find_differing_ranges()
-                if now is not None:
-                    differing = now if differing is None else differing & now
-            if (not with_hints and differing == set()) or self._world.now_ns() >= deadline_ns:
-                ranges = "unknown" if differing is None else sorted(differing)
-                return {"hints": sorted(with_hints), "ranges": ranges}
-            await self._world.sleep(POLL_EVERY_NS)
+    @property
+    def sees_differences(self) -> bool:
+        """Nodes with different hash functions have different digests for equal data."""
+        return not self._options.mixed_hashes
 
     async def find_differences(self) -> set[str] | None:
         try:
@@ -152,15 +133,17 @@ class DynamoInspector(Inspector):
             self._primaries |= await probe.primaries([key for key in keys if key not in self._primaries])
             return {key: await probe.stored(key) for key in keys if node in self._primaries[key]}
 
-    def follow_writes(self, healed_ns: int, find_acknowledged: Callable[[], Acknowledged]) -> Backlog:
-        return DynamoBacklog(self._following, self._rings, self._world.now_ns, healed_ns, find_acknowledged)
+    def follow_writes(self, moment: Moment, find_acknowledged: Callable[[], Acknowledged]) -> list[Source]:
+        return [ChangeLogs(self._following, self._rings, self._world.now_ns, moment.at_ns, find_acknowledged)]
 
     async def is_settled(self) -> bool:
-        """Whether no hints are left and, if the replicas must agree by now, all digests are equal."""
+        """Whether no hints are left and, if the store has anti-entropy, all digests are equal."""
         if not await self._has_no_hints():
             return False
-        must_agree = Replication.of(self.cluster.database).converges or self._test.convergence_max_seconds
-        return not must_agree or await self._find_differing_ranges() == set()
+        return (
+            not Replication.of(self.cluster.database).converges
+            or await self._find_differing_ranges() == set()
+        )
 
     def after_recovery(self) -> None:
         if self._ranges:
@@ -175,17 +158,13 @@ class DynamoInspector(Inspector):
                 break
         await self._ask_all("hints", "replica", stage="quiet")
 
+    def follow_repairs(self) -> list[Source]:
+        """The final reads can cause new hints."""
+        return [Hints(self, delay_ns=REPAIR_NS if self._options.read_repair == "async" else 0)]
+
     async def after_final_reads(self) -> None:
-        world, test = self._world, self._test
-        if self._options.read_repair == "async":
-            await world.sleep(REPAIR_NS)
-        began = world.now_ns()
-        while world.now_ns() - began < test.recovery_ns:
-            if await self._has_no_hints("read"):  # the final reads can cause new hints
-                break
-            await world.sleep(OBSERVE_EVERY_NS)
         await self._ask_all("hints", "replica", stage="read")
-        if self._options.anti_entropy and test.observes:
+        if self._options.anti_entropy and self._test.observes:
             await self._await_rest()
 
     async def _await_rest(self) -> None:
@@ -227,9 +206,9 @@ class DynamoInspector(Inspector):
             for node in self._probes:
                 await self._ask(self._probes[node], f, stage=stage)
 
-    async def _has_no_hints(self, stage: str = "") -> bool:
+    async def _has_no_hints(self) -> bool:
         """Returns True if all nodes answer that they have no hints left."""
-        return all([await self._ask(self._probes[node], "hints", stage=stage) == [] for node in self._probes])
+        return all([await self._ask(self._probes[node], "hints") == [] for node in self._probes])
 
     async def _find_differing_ranges(self) -> set[str] | None:
         """Returns the token ranges whose primary replicas have different digests. Returns None if a node does not answer."""

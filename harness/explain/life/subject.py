@@ -9,7 +9,7 @@ from typing import Any
 
 from sunder.checkers.dynamo.resurrection import Resurrection
 from sunder.checkers.dynamo.siblings import Siblings
-from sunder.checkers.health.agreement import OBSERVATION, RoundTime
+from sunder.checkers.health.agreement import OBSERVATION, Measurement
 from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import items, plain
@@ -36,7 +36,7 @@ class Subject:
     end_ns: int
     earlier: Operation | None = None
     """An earlier reply that has shown the write."""
-    lag: RoundTime | None = None
+    lag: Measurement | None = None
     """The convergence time, if it was too long."""
 
     @property
@@ -77,9 +77,9 @@ def list_requests(history: History, witness: Sequence[Operation]) -> list[Operat
     return [parts.get(op.index, op) for op in witness]
 
 
-def read_lag(witness: Sequence[Operation]) -> RoundTime | None:
+def read_lag(witness: Sequence[Operation]) -> Measurement | None:
     """Returns the convergence time that a witness shows, if it names the replica that came last."""
-    times = (read_observation(op, RoundTime) for op in witness if op.f == OBSERVATION)
+    times = (read_observation(op, Measurement) for op in witness if op.f == OBSERVATION)
     return next((each for each in times if each.last), None)
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
-from sunder.checkers.health.agreement import RoundTime
+from sunder.checkers.health.agreement import Measurement
 from sunder.harness.common.wording import clock, duration
 from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
@@ -66,7 +66,7 @@ def _describe_faults(lacking: str, begin_ns: int, end_ns: int, faults: Sequence[
     return f"{said} Faults went on for {faulty}, and then {calm} passed without a fault."
 
 
-def _describe_pace(lag: RoundTime) -> Iterator[str]:
+def _describe_pace(lag: Measurement) -> Iterator[str]:
     """Tells repairs that were slow from repairs that did not run."""
     (_, behind), (end_ns, left) = lag.curve[0], lag.curve[-1]
     if behind < KEYS_MIN or not end_ns:

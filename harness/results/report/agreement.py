@@ -4,9 +4,10 @@ import math
 import statistics
 from collections.abc import Callable
 
-from sunder.checkers.health.agreement import Agreement, Bounds
+from sunder.checkers.figures.convergence import Agreement, Bounds
+from sunder.checkers.health.agreement import TimeOutcome
 from sunder.harness.common.wording import format_seconds
-from sunder.harness.results.figures import UNMEASURED
+from sunder.harness.results.figures import describe_time
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, RIGHT, TOP, WIDTH, Bar, draw_bars
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import figure, heading, picture
@@ -23,41 +24,43 @@ def in_words(time: Agreement) -> str:
     """Describes the convergence time.
 
     >>> from msgspec.structs import replace
-    >>> time = Agreement(seconds=2.5, differed_seconds=2, watched_seconds=3, unit="keys", curve=((2, 4), (3, 0)), source="digests")
+    >>> time = Agreement(outcome=TimeOutcome.AGREED, seconds=2.5, differed_seconds=2, source="digests", is_quiet=True)
     >>> in_words(time)
-    'within 2.5 s of the last heal, but not before 2 s; this compares only quiet replicas'
+    'within 2.5 s after the last heal, but not before 2 s; this compares only quiet replicas'
     >>> time = replace(time, is_quiet=False)
-    >>> in_words(replace(time, seconds=None, limit_seconds=1, curve=((3, 4),)))
-    'not within 3 s of the heal: 4 of the keys still differed (limit: 1 s; observed by digests)'
-    >>> rounds = [Bounds(round=i, at_seconds=5 * i, lower=0, upper=upper, source="digests") for i, upper in enumerate((0.2, 2.5, 0.3), 1)]
+    >>> in_words(replace(time, outcome=TimeOutcome.NEVER, seconds=None, limit_seconds=1, curve=((2, 4),)))
+    'never agreed in 2 s after the heal: 4 of the keys still differed (limit: 1 s; observed by digests)'
+    >>> rounds = [Bounds(TimeOutcome.AGREED, 0, upper, round=1, at_seconds=5, source="digests") for upper in (0.2, 2.5, 0.3)]
     >>> in_words(replace(time, rounds=tuple(rounds)))
-    'within 2.5 s of the heal, but not before 2 s, in the slowest of 3 heals (median: 300 ms; observed by digests)'
+    'within 2.5 s after the heal, but not before 2 s, in the slowest of 3 heals (median: 300 ms; observed by digests)'
     """
+    if (
+        not time.seconds
+        and not time.differed_seconds
+        and time.outcome in (TimeOutcome.NEVER, TimeOutcome.UNMEASURED)
+    ):
+        return ": ".join(filter(None, [describe_time(time.time), time.note]))
     notes = [] if time.limit_seconds is None else [f"limit: {format_seconds(time.limit_seconds)}"]
     uppers = [each.upper for each in time.rounds if each.upper is not None]
-    left, watched = time.curve[-1][1], format_seconds(time.watched_seconds)
-    since, counted = (f"of the last {time.after}", "rounds") if time.is_quiet else ("of the heal", "heals")
-    if time.seconds is not None:
-        said = f"within {format_seconds(time.seconds)} {since}"
-        if 0 < time.differed_seconds < time.seconds - EXACT_SECONDS:
+    since, counted = (f"the last {time.after}", "rounds") if time.is_quiet else ("the heal", "heals")
+    said = describe_time(time.time) + ("" if time.outcome is TimeOutcome.LOST else f" after {since}")
+    if time.outcome is TimeOutcome.NEVER:
+        said += f": {time.curve[-1][1]:,} of the {time.unit} still differed"
+        if len(time.rounds) > 1:
+            notes.append(f"they agreed after {len(uppers):,} of {len(time.rounds):,} {counted}")
+    elif time.outcome is TimeOutcome.AGREED:
+        if 0 < time.differed_seconds < time.time.seconds - EXACT_SECONDS:
             said += f", but not before {format_seconds(time.differed_seconds)}"
         if len(uppers) > 1:
             said += f", in the slowest of {len(time.rounds):,} {counted}"
             notes.insert(0, f"median: {format_seconds(statistics.median(uppers))}")
-    else:
-        said = f"not within {watched} {since}: {left:,} of the {time.unit} still differed"
-        said = said if left else f"not confirmed within {watched} {since}"
-        if len(time.rounds) > 1:
-            notes.append(f"they agreed after {len(uppers):,} of {len(time.rounds):,} {counted}")
     if time.cut_short:
         notes.append(
-            f"after {count(len(time.cut_short), 'other heal')}, the next fault began before the replicas agreed"
+            f"after {count(len(time.cut_short), 'heal')}, the next fault began before the replicas agreed"
         )
-    if slower := time.slower_cut_short:
-        notes.append(f"one of these took at least {format_seconds(slower.lower)}: {slower.came_last}")
-    said += f"; {time.came_last}" if time.came_last else ""
-    if time.source == "answers":
-        said += f"; this compares only answers, which may repair the replicas, so {UNMEASURED}"
+    said += f"; {time.note}" if time.note else ""
+    if time.advice:
+        said += f"; this compares only answers, which may repair the replicas, so {time.advice}"
     elif time.is_quiet:
         said += "; this compares only quiet replicas"
     else:
@@ -67,10 +70,11 @@ def in_words(time: Agreement) -> str:
 
 def chart(time: Agreement) -> Markup:
     """Draws the time of each heal or round, and how the differences shrank after the slowest one."""
+    has_curve = time.seconds is not None or time.watched_seconds > 0
     return join(
         heading("Convergence", in_words(time)),
         _draw_times(time) if len(time.rounds) > 1 else None,
-        figure(_draw_twice(lambda width: _draw_curve(time, width))),
+        figure(_draw_twice(lambda width: _draw_curve(time, width))) if has_curve else None,
     )
 
 
@@ -84,7 +88,7 @@ def _draw_times(time: Agreement) -> Markup:
     rounds, limit_seconds, counted = time.rounds, time.limit_seconds, "round" if time.is_quiet else "heal"
 
     def make_bar(each: Bounds) -> Bar:
-        said = f"not within {format_seconds(each.lower)}"
+        said = describe_time(each)
         if each.upper is not None:
             said = f"between {format_seconds(each.lower)} and {format_seconds(each.upper)}"
         said += f"; {each.came_last}" if each.came_last else ""

@@ -62,7 +62,7 @@ def list_details(result: Result) -> list[Fact]:
     history, checks = result.history, result.checks
     availability = next((v.evidence for v in checks if v.checker == "availability"), dict[str, Any]())
     excused = (f"{each.excuse} ({checker}: {each.count:,})" for checker, each in list_excused(checks))
-    cost, time = costs.read_costs(checks), result.figures.unrefuted_convergence
+    cost, time = costs.read_costs(checks), result.figures.convergence
     return select_facts(
         [
             *_count_kinds(result),

@@ -130,7 +130,7 @@ def render(
             () if worst else faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
             join(
-                agreement.chart(time) if (time := result.figures.unrefuted_convergence) else None,
+                agreement.chart(time) if (time := result.figures.convergence) else None,
                 progress.chart(result.figures.members) if result.figures.members else None,
             ),
             run.shown_faults,

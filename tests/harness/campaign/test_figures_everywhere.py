@@ -14,14 +14,11 @@ from stored_samples import STORED
 
 import sunder
 from sunder.checkers.figures.counts import Fate, Figures, SiblingCounts, WriteCounts
-from sunder.checkers.health.agreement import Agreement, Bounds
 from sunder.harness.campaign import log
-from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.migrations import migrate_record
 from sunder.harness.campaign.records import Outcome, Reported
 from sunder.harness.campaign.render import exports, page, text
 from sunder.harness.campaign.triage import triage
-from sunder.harness.config.settings import Settings
 from sunder.harness.results.figures import describe_figures
 
 COUNT = st.integers(0, 2_000)
@@ -69,7 +66,7 @@ def test_a_preset_that_truncates_on_purpose_still_judges_siblings(workdir, plant
 @pytest.mark.parametrize("damage", [{"curve": []}, {"seconds": 1e308}, {"watched_seconds": -1}])
 def test_a_damaged_convergence_time_is_refused(damage):
     time = {"seconds": 1, "differed_seconds": 0, "watched_seconds": 1, "unit": "keys", "curve": [[0, 0]]}
-    time["source"] = "answers"
+    time |= {"source": "answers", "outcome": "agreed"}
     assert msgspec.convert({"convergence": time}, Figures).convergence.seconds == 1
     with pytest.raises(msgspec.ValidationError, match=next(iter(damage))):
         msgspec.convert({"convergence": time | damage}, Figures)
@@ -103,46 +100,6 @@ def test_a_campaign_that_has_judged_no_write_does_not_say_that_none_is_lost():
     assert '<dd class="now">—</dd><dd>unknown, because none of 944 could be judged' in shown
 
 
-def make_time(seconds, differing=0, source="replica reads"):
-    heal = Bounds(round=1, at_seconds=0, lower=0.1, upper=seconds, source=source)
-    return Agreement(
-        seconds=seconds,
-        differed_seconds=0.1,
-        watched_seconds=9,
-        unit="keys",
-        curve=((0, 2), (9, differing)),
-        rounds=(heal,),
-        is_quiet=source == "answers",
-        source=source,
-    )
-
-
-def describe_job(figures):
-    result = sunder.Result(verdict=sunder.Valid.VALID, message="", figures=figures)
-    return Job(settings=Settings(), configuration="a", folder="a")._describe(result)
-
-
-@pytest.mark.parametrize(
-    ("figures", "said", "rounds"),
-    [
-        (Figures(convergence=make_time(0.5)), "within 500 ms", (0.5,)),
-        (Figures(convergence=make_time(0.5), diverged=True), "broken", (0.5, None)),
-        (Figures(convergence=make_time(None, 2)), "not within 9 s", (None,)),
-        (Figures(convergence=make_time(None)), "not within 9 s", ()),  # a replica was only silent
-    ],
-)
-def test_a_run_and_its_job_say_the_same_about_convergence(figures, said, rounds):
-    assert (describe_figures(figures)["convergence"], describe_job(figures).rounds) == (said, rounds)
-
-
-def test_every_output_says_if_only_answers_were_compared():
-    figures = Figures(convergence=make_time(0.05, source="answers"))
-    summary = summarize([describe_job(figures)])
-    assert describe_figures(figures)["convergence"].startswith("answers agree within 50 ms")
-    for output in (describe_figures(figures)["convergence"], text.markdown(summary), page.render(summary)):
-        assert "replicas were not measured" in output
-
-
 def test_an_old_log_keeps_its_counts(tmp_path):
     """204e5984b wrote this log, for two jobs with the planted bug `client-actor`."""
     packed = STORED / "204e5984b/counts.sqlite.xz"
@@ -166,4 +123,4 @@ def test_an_old_convergence_time_comes_from_answers_unless_it_is_of_the_built_in
     tally = {"acknowledged writes": 9}
     job = migrate_record({"settings": {"system": system}, "convergence": [True, 0.5], "tally": tally})
     report = migrate_record({"figures": {system: {"convergence": {"rounds": 1}, "tally": tally}}})
-    assert job["compared_answers"] is report["figures"][system]["compared_answers"] is expected
+    assert ("advice" in job) is ("advice" in report["figures"][system]) is expected

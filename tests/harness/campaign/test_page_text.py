@@ -8,7 +8,21 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from campaign_scenes import DIVERGED, LOST, MUTED, PANIC, STALE, day, green, red, small, summarize, trace
+from campaign_scenes import (
+    DIVERGED,
+    LOST,
+    MUTED,
+    PANIC,
+    STALE,
+    day,
+    green,
+    never,
+    red,
+    small,
+    summarize,
+    timed,
+    trace,
+)
 from msgspec.structs import replace as change
 
 from sunder.checkers.figures.counts import WriteCounts
@@ -43,7 +57,7 @@ def read(markup: str) -> str:
 
 def measured(seconds: float = 1.0, lost: int = 0) -> dict[str, Any]:
     writes = WriteCounts(kept=2000 - lost, lost=lost)
-    return {"rounds": (seconds, 2 * seconds, seconds), "convergence": (True, 2 * seconds), "writes": writes}
+    return timed(seconds, 2 * seconds, seconds) | {"writes": writes}
 
 
 def calm(seconds: float = 1.0) -> list[Outcome]:
@@ -82,8 +96,8 @@ def test_lost_writes_do_not_look_like_none() -> None:
 
 
 def test_a_round_without_agreement_in_a_green_job_is_counted_but_is_no_alarm() -> None:
-    figures = find(summarize([green(rounds=(1.0, None, 2.0), convergence=(True, 2.0))]), "figures")
-    assert "≥ 2 s no agreement after 1 of 3 heals" in read(figures) and "tone-" not in figures
+    figures = find(summarize([green(**timed(1, never(2), 2))]), "figures")
+    assert "never the replicas never agreed after 1 heal" in read(figures) and "tone-" not in figures
 
 
 def test_each_system_shows_only_the_figures_that_it_has() -> None:

@@ -6,7 +6,7 @@ from datetime import timedelta
 from pathlib import Path
 
 import pytest
-from campaign_scenes import day, green, red, summarize
+from campaign_scenes import day, green, never, red, summarize, timed
 from msgspec.structs import replace
 from stored_samples import STORED
 
@@ -28,8 +28,7 @@ def measure(seed, factor=1.0, jobs=20, name="a"):
     draw = random.Random(seed)
     levels = (factor * 2 ** draw.uniform(-1, 1) for _ in range(jobs))
     return [
-        green(configuration=name, rounds=tuple(each * draw.expovariate(1) for _ in range(5)))
-        for each in levels
+        green(configuration=name, **timed(*(each * draw.expovariate(1) for _ in range(5)))) for each in levels
     ]
 
 
@@ -68,8 +67,11 @@ class Nights:
 
 
 def test_slower_convergence_is_in_the_headline_but_not_red():
-    summary = summarize([green(rounds=(0.5, 0.9))] * 4, [green(rounds=(2, 6.2))] * 4, reports=True)
-    assert text.state(summary) == "a found no bug. Convergence takes 4.1 s on average, up from 700 ms."
+    summary = summarize([green(**timed(0.5, 0.9))] * 4, [green(**timed(2, 6.2))] * 4, reports=True)
+    assert (
+        text.state(summary)
+        == "a found no bug. Replicas are seen to differ for 4.1 s on average, up from 700 ms."
+    )
     assert summary.verdict == "valid"
     assert 'sunder_campaign_worse{campaign="a"} 1' in exports.metrics(summary)
 
@@ -113,10 +115,10 @@ def test_only_like_jobs_are_compared():
 
 
 def test_a_round_without_agreement_counts_as_the_slowest():
-    usual = green(rounds=(1, 1), convergence=(True, 1))
-    never = green(rounds=(1, None), convergence=(False, 30))
-    summary = summarize([usual] * 4, [never] * 4, reports=True)
-    assert summary.figures["dynamo"].convergence == Convergence(8, 15.5, 30, never=4, p99_seconds=30)
+    summary = summarize([green(**timed(1, 1))] * 4, [green(**timed(1, never(30)))] * 4, reports=True)
+    assert summary.figures["dynamo"].convergence == Convergence(
+        4, 1, 30, never=4, p99_seconds=1, outcome="never"
+    )
     assert [each.measure for each in summary.regressions] == ["convergence"]
 
 
@@ -146,12 +148,15 @@ def test_a_log_of_204e5984b_is_a_baseline(tmp_path):
 
     def list_worse(seconds):
         jobs = (
-            green(configuration=name, settings=replace(settings, seed=n), rounds=(seconds,)) for n in range(9)
+            green(configuration=name, settings=replace(settings, seed=n), **timed(seconds)) for n in range(9)
         )
         night = [replace(each, campaign=2) for each in (started, *jobs)]
         return [each.words for each in triage(tmp_path, [*records, *night], {}, day(9)).worse]
 
-    assert (list_worse(0.5), list_worse(5)) == ([], ["convergence takes 5 s on average, up from 470 ms"])
+    assert (list_worse(0.5), list_worse(5)) == (
+        [],
+        ["replicas are seen to differ for 5 s on average, up from 470 ms"],
+    )
 
 
 def fail(number):

@@ -11,9 +11,11 @@ from campaign_scenes import (
     day,
     green,
     job,
+    never,
     red,
     small,
     summarize,
+    timed,
     trace,
 )
 
@@ -126,9 +128,9 @@ def test_a_campaign_owes_a_recheck_only_for_its_own_open_failures() -> None:
 
 def test_the_figures_are_the_longest_times_and_the_sums_of_each_system() -> None:
     jobs = [
-        green(outages={"kill": 1, "pause": 4}, convergence=(True, 1), writes=WriteCounts(kept=1)),
-        green(outages={"kill": 3}, convergence=(True, 2), writes=WriteCounts(kept=2, lost=1)),
-        red("a", convergence=(False, 9)),
+        green(outages={"kill": 1, "pause": 4}, writes=WriteCounts(kept=1), **timed(1)),
+        green(outages={"kill": 3}, writes=WriteCounts(kept=2, lost=1), **timed(2)),
+        red("a", **timed(never(9))),
         green(outages={"kill": 2}, settings=TXDB),
     ]
     for order in permutations(jobs):
@@ -138,7 +140,7 @@ def test_the_figures_are_the_longest_times_and_the_sums_of_each_system() -> None
             ("dynamo", "kill", 3),
             ("txdb", "kill", 2),
         ]
-        assert [each[1:3] for each in summary.convergence] == [(False, 9), (True, 2)]
+        assert [each[1:3] for each in summary.convergence] == [("never", 9), ("agreed", 2)]
         assert summary.figures["dynamo"].writes == WriteCounts(kept=3, lost=1)
         assert [*summary.counts.items()] == [("invalid", 1), ("valid", 3)]
 

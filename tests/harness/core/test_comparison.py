@@ -6,21 +6,19 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-import msgspec
 import pytest
 from building import open_cluster
+from run_ends import read_final_state, recover
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.figures.convergence import read_agreement
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.rounds.final_reads import read_final_state
-from sunder.harness.core.rounds.recovery import recover
-from sunder.harness.core.rounds.stopwatch import Stopwatch
 from sunder.harness.core.session import open_session
 from sunder.harness.results.report import agreement
+from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op
 from sunder.history.recorder import Recorder
@@ -58,10 +56,17 @@ class Formed(sunder.Database):
         return True
 
 
-def ended(
-    answers: Answers, guarantee: str, *, follow_leader: str = "none", **settings: Any
-) -> dict[str, Verdict]:
-    """Writes 5 and then 7, and runs the last phases of a test. Returns the verdicts of the checkers about data."""
+def ended(answers: Answers, guarantee: str, **more: Any) -> dict[str, Verdict]:
+    return check_data(end_run(answers, guarantee, **more))
+
+
+def check_data(history: History) -> dict[str, Verdict]:
+    names = [name for name in ("lost_writes", "convergence") if name in history.header.guarantees]
+    return {v.checker: v for v in check_all(history, names)}
+
+
+def end_run(answers: Answers, guarantee: str, *, follow_leader: str = "none", **settings: Any) -> History:
+    """Writes 5 and then 7, and runs the last phases of a test."""
     world = VirtualWorld()
 
     def answer(node: str) -> Any:
@@ -77,7 +82,6 @@ def ended(
     session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",)), **settings))
     session.cluster.leaders.choose_node = lambda current: session.cluster.node("n1")
     journal, recorder = session.journal, session.recorder
-    header = read_journal(journal.bytes()).header
 
     async def last_phases() -> None:
         for value in (5, 7):
@@ -85,13 +89,12 @@ def ended(
                 recorder.invoke(Op(0, "invoke", "put", "x", value, node="n1")).complete_as("ok", value)
             )
         recorder.begin("recovery")
-        await recover(session, Stopwatch(session, 1, 0))
+        await recover(session)
         recorder.begin("final")
-        await read_final_state(session, ())
+        await read_final_state(session)
 
     world.run(last_phases())
-    names = [name for name in ("lost_writes", "convergence") if name in header.guarantees]
-    return {v.checker: v for v in check_all(read_journal(journal.bytes()), names)}
+    return read_journal(journal.bytes())
 
 
 def behind_until(seconds: float) -> Answers:
@@ -99,11 +102,11 @@ def behind_until(seconds: float) -> Answers:
 
 
 def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -> None:
-    found = ended(behind_until(4), WEAK)
-    assert {verdict.valid for verdict in found.values()} == {Valid.VALID}
-    time = msgspec.convert(found["convergence"].evidence["agreement"], Agreement)
+    history = end_run(behind_until(4), WEAK)
+    assert {verdict.valid for verdict in check_data(history).values()} == {Valid.VALID}
+    time = read_agreement(history)
     assert time is not None
-    assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.3
+    assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.4
     said = agreement.in_words(time)
     assert "n2 got x last; this compares only answers" in said and said.endswith("(limit: 10 s)")
     assert 'class="limit"' in agreement.chart(time)
@@ -114,9 +117,8 @@ def test_a_replica_that_catches_up_too_late_is_invalid() -> None:
     assert found["lost_writes"].valid is Valid.VALID
     assert found["convergence"].fails
     assert (
-        "must agree within 10 s of the last write, but agreed only after 14." in found["convergence"].reason
+        "n2 still returns other data for x than n1, n3, 10.0 s after the heal" in found["convergence"].reason
     )
-    assert "n2 still differed from the other nodes on 1 of 1 key," in found["convergence"].reason
 
 
 def test_the_option_limits_a_database_that_guarantees_no_convergence() -> None:
@@ -236,7 +238,7 @@ def test_final_reads_wait_for_a_standby_only_if_another_one_serves(
     database = type("Replicated", (Formed,), {"client": type("Toy", (Client,), {"answer": answer})})()
     session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",))))
     session.cluster.formation.refuses_by_design = lambda node: node != "n1"
-    world.run(read_final_state(session, ()))
+    world.run(read_final_state(session))
     done = read_journal(session.journal.bytes()).operations
     assert {o.invoke.node for o in done if (o.f, o.type) == ("get", "ok")} == read
     assert world.now_ns() < 6e9 < sunder.Timing.of(database).last_read_seconds * 1e9

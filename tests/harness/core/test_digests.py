@@ -8,13 +8,15 @@ from typing import Any
 import msgspec
 import pytest
 from building import make_test, open_cluster
+from run_ends import open_watcher
 from timed_histories import probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.digests import Catchup
 from sunder.checkers.running import run_checker
-from sunder.harness.core.participants.digests import Digests
+from sunder.harness.core.participants.instruments import Instruments
+from sunder.harness.core.rounds.comparisons import Comparisons
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import guarantees
 from sunder.harness.results.report import progress
@@ -53,12 +55,12 @@ def compare(answers: Answers, *, first: Any = (0, "empty"), left: tuple[str, ...
     session.cluster.unusable.update(left)
 
     async def run() -> None:
-        await Digests(session).set_up()
+        await Instruments(session).set_up()
         session.recorder.complete(
             session.recorder.invoke(Op(0, "invoke", "put", "x", 1)).complete_as("ok", 1)
         )
         session.recorder.begin("final")
-        await Digests(session).before_final_reads()
+        await Comparisons(session, open_watcher(session)).compare_members_at_end()
 
     world.run(run())
     history = read_journal(session.journal.bytes())
@@ -105,11 +107,11 @@ def test_the_member_that_stays_different_is_named(answers: Answers, kind: str) -
 def test_a_difference_that_a_round_has_proved_is_not_awaited_again() -> None:
     world = VirtualWorld()
     session = open_session(open_cluster(make_database(lambda node: "xyz" if node == "n2" else "abc"), world))
-    digests = Digests(session)
+    comparisons = Comparisons(session, open_watcher(session))
 
     async def run() -> None:
-        assert await digests.after_round(1, is_loaded=False)
-        await digests.before_final_reads()
+        assert await comparisons.compare_members(1)
+        await comparisons.compare_members_at_end()
 
     world.run(run())
     assert run_checker("digests", read_journal(session.journal.bytes())).valid == "invalid"

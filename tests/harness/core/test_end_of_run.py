@@ -7,12 +7,11 @@ from typing import Any, ClassVar
 
 import pytest
 from building import open_cluster
+from run_ends import read_final_state, recover
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.rounds.final_reads import read_final_state
-from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.session import open_session
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
@@ -104,7 +103,7 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
 ) -> None:
     world = SlowWorld(back_s, reason)
     run = session(world, Uncompared)
-    world.run(recover(run, None))
+    world.run(recover(run))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
     assert [each.value for each in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
 
@@ -116,7 +115,7 @@ def test_the_recovery_waits_for_a_supporting_node(monkeypatch: pytest.MonkeyPatc
 
     run = session(Proxied(40), Uncompared)
     monkeypatch.setattr(sunder.Test, "supporting_nodes", ("proxy",))
-    run.world.run(recover(run, None))
+    run.world.run(recover(run))
     assert run.world.now_ns() / SECOND == pytest.approx(41, abs=1)
 
 
@@ -127,7 +126,7 @@ def test_the_time_for_the_last_reads_counts_from_the_end_of_a_slow_restart(back_
 
     run = session(SlowWorld(back_s), Usual)
     run.cluster.patience.give_up(0, CLUSTER)
-    run.world.run(recover(run, None))
+    run.world.run(recover(run))
     limit_ns = run.cluster.patience.find_limit_ns(100 * SECOND, CLUSTER)
     assert (run.world.now_ns() + limit_ns) / SECOND == pytest.approx(end_s, abs=1)
 
@@ -142,7 +141,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
             return False
 
     run = session(Crashed(0), Unformed)
-    run.world.run(recover(run, None))
+    run.world.run(recover(run))
     assert run.world.now_ns() < 5 * SECOND
     assert [each.value for each in recorded(run).select_observations("absent")] == [
         dict.fromkeys(run.world.nodes, EXITED)
@@ -151,7 +150,7 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
 
 def test_the_recovery_uses_the_new_key_only_once() -> None:
     run = session(UnsteadyWorld(0), Uncompared, keys=(), workload="set")
-    run.world.run(recover(run, None))
+    run.world.run(recover(run))
     added = [o.invoke.value for o in recorded(run).client if o.f == "add"]
     assert added
     assert len(added) == len({*added})
@@ -166,14 +165,14 @@ def test_a_node_that_answers_no_read_does_not_delay_the_end_for_each_key() -> No
             raise sunder.Indefinite("no answer")
 
     run = session(world, keys=[*map(str, range(100))], answer=silent)
-    world.run(read_final_state(run, ()))
+    world.run(read_final_state(run))
     assert world.now_ns() <= 30 * SECOND
     assert {o.key for o in recorded(run).client if o.type == "ok"} == {*run.test.schedule.keys}
 
 
 def test_every_key_is_read_through_every_node_that_clients_use() -> None:
     run = session(SlowWorld(0))
-    run.world.run(read_final_state(run, ()))
+    run.world.run(read_final_state(run))
     reads = [(o.key, o.node, o.type) for o in recorded(run).client]
     assert {(key, node) for key, node, _ in reads} == {
         (key, node) for key in "xy" for node in run.world.nodes
@@ -183,7 +182,7 @@ def test_every_key_is_read_through_every_node_that_clients_use() -> None:
 
 def test_replicas_that_clients_never_use_are_not_read() -> None:
     run = session(SlowWorld(0), Uncompared)
-    run.world.run(read_final_state(run, ()))
+    run.world.run(read_final_state(run))
     assert len(recorded(run).client) == 2
 
 
@@ -191,7 +190,7 @@ def test_the_final_reads_of_a_node_run_at_the_same_time() -> None:
     world = VirtualWorld()
 
     run = session(world, keys=[f"k{i}" for i in range(80)], answer=lambda _node, _key: world.sleep(SECOND))
-    world.run(read_final_state(run, ()))
+    world.run(read_final_state(run))
     read = [(o.node, o.key) for o in recorded(run).client if o.type == "ok"]
     assert len(read) == len({*read}) == 240
     assert world.now_ns() <= 12 * SECOND

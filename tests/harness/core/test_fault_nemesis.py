@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, ClassVar, cast
+from typing import Any, cast
 
 import pytest
 from building import open_cluster
@@ -42,22 +42,25 @@ K = "primaries of k"
 
 
 class Toy(sunder.Database):
-    """Keeps two copies of each key. `answers` says in turn whether all replicas agree."""
+    """Keeps two copies of each key."""
 
     client = sunder.Client
     replication = sunder.Replication(converges=True)
-    answers: ClassVar = [False, True]
-
-    class Repairs(sunder.Inspector):
-        async def await_repairs(self, limit_ns: int) -> dict[str, object]:
-            return {"ranges": [] if Toy.answers.pop(0) else ["0-1"]}
-
-    diagnostics = sunder.Diagnostics(inspector=Repairs)
 
 
 def nemesis_of(w: SimWorld, **more: Any) -> Nemesis:
+    """The replicas agree only after the second wait."""
     cluster, recorder = open_cluster(Toy(), w, **more), Recorder(MemoryJournal(Header()), w.now_ns)
-    return Nemesis(cluster, Toy.Repairs(cluster, recorder), recorder, draws(0), ())
+    nemesis, left = (
+        Nemesis(cluster, sunder.Inspector(cluster, recorder), recorder, draws(0), ()),
+        [{"ranges": ["0-1"]}, {}],
+    )
+
+    async def await_repairs() -> dict[str, Any]:
+        return left.pop(0)
+
+    nemesis.await_repairs = await_repairs
+    return nemesis
 
 
 async def done(nemesis: Nemesis, fault: Action) -> tuple[Op, Op]:

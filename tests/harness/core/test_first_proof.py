@@ -46,7 +46,7 @@ def test_a_search_without_a_failure_is_judged_as_usual() -> None:
 def test_a_search_keeps_the_figures_of_the_rounds_before_its_proof() -> None:
     result = search(LogStore(defect="panics-after-restart"), faults=[KILL])
     assert {each.kind for each in result.anomalies} == {"crash"} and "heal" not in result.history.phases
-    assert result.figures.unrefuted_convergence
+    assert result.figures.convergence
 
 
 @pytest.mark.slow

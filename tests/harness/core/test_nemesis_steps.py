@@ -54,10 +54,6 @@ class Scene(VirtualWorld):
                 cluster.unusable.update(evidence.after.get("lost", ()))
                 return evidence
 
-        class Repairs(sunder.Inspector):
-            async def await_repairs(self, limit_ns: int) -> dict[str, object]:
-                return {"ranges": scene.owed}
-
         class Toy(sunder.Database):
             client, membership = sunder.Client, Members()
             replication = sunder.Replication(converges=True, copies_min=copies)
@@ -66,8 +62,12 @@ class Scene(VirtualWorld):
         self.journal, self.cluster = MemoryJournal(Header()), open_cluster(Toy(), self, **more)
         self.recorder = Recorder(self.journal, self.now_ns)
         self.nemesis = Nemesis(
-            self.cluster, Repairs(self.cluster, self.recorder), self.recorder, draws(0), planned
+            self.cluster, sunder.Inspector(self.cluster, self.recorder), self.recorder, draws(0), planned
         )
+        self.nemesis.await_repairs = self.await_repairs
+
+    async def await_repairs(self) -> dict[str, object]:
+        return {"ranges": self.owed} if self.owed else {}
 
     async def absent(self) -> dict[str, str]:
         return self.away
@@ -324,7 +324,7 @@ def test_quiesce_heals_restarts_rotten_nodes_and_reports_what_is_owed(
     done = w.play(f.Wipe(N2), f.Rot(N1, 1), f.Quiesce()).value
     assert w.injected[2:] == [f.MendDisk(N1), f.Restart(N2), f.Kill(N1), f.Restart(N1)]
     assert (done.verified, done.injected_ns, done.verified_ns) == (not owed, 20, 60)
-    assert done.after == {"owed": {"ranges": owed}}
+    assert done.after == {"owed": {"ranges": owed} if owed else {}}
 
 
 @pytest.mark.parametrize(

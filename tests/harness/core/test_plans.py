@@ -14,7 +14,7 @@ from sunder import Result
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.settings import Settings
-from sunder.harness.databases.dynamo.inspector import DynamoInspector
+from sunder.harness.core.rounds.watcher import Watcher
 from sunder.history.history import Operation
 from sunder.nemeses.fault import Wipe, tag_of
 from sunder.nemeses.target import is_late, nodes_in
@@ -93,11 +93,11 @@ HELD_UP = """
 def test_a_scheduled_fault_that_is_held_up_is_still_injected_under_load(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def for_long(inspector: Any, _: int) -> dict[str, object]:
-        await inspector._world.sleep(20_000_000_000)
-        return {"hints": [], "ranges": []}
+    async def for_long(watcher: Any) -> dict[str, object]:
+        await watcher._world.sleep(20_000_000_000)
+        return {}
 
-    monkeypatch.setattr(DynamoInspector, "await_repairs", for_long)
+    monkeypatch.setattr(Watcher, "_await_repairs", for_long)
     result = run(faults=HELD_UP, rate=15, time="6s")
     assert result.verdict is Valid.VALID
     late = made(result, "kill")[-1]
@@ -144,10 +144,10 @@ def test_acknowledged_writes_survive_only_if_destruction_waits_for_repairs(
     waits: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def at_once(*_: Any) -> dict[str, object]:
-        return {"hints": [], "ranges": []}
+        return {}
 
     if not waits:
-        monkeypatch.setattr(DynamoInspector, "await_repairs", at_once)
+        monkeypatch.setattr(Watcher, "_await_repairs", at_once)
     alone = {
         "nodes": 3,
         "options": {

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from gossip_store import ARMED_MS, GossipStore, Plain, WithSiblings
+from gossip_store import ARMED_MS, CUT, HEALED_MS, NEVER_MS, WITHOUT, GossipStore, Plain, check, make_store
 from log_store import LogStore
 from test_rounds import DigestClient, run
 
 import sunder
-from sunder.checkers.health.agreement import Agreement, read_agreement
+from sunder.checkers.figures.convergence import Agreement, read_agreement
 from sunder.harness.core.participants.audits import Audits
 from sunder.harness.core.spec import live_judging
 from sunder.harness.explain import explanation
@@ -21,30 +21,11 @@ from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE, is_auditor
 from sunder.history.own_keys import is_idle_key
 from sunder.timeline.observations import find_primaries, stage
-from sunder.workloads import WORKLOADS
 
-HEALED_MS = 1_500
-CUT = "- {at: 0.7s, fault: partition, between: [[n1, n2], [n3]], mode: reject, for: 0.8s}\n"
 SKEW = "- {at: 1s, fault: skew, offsets: {n1: 1ms}, for: 2s}\n"
 NEXT_ROUND = "- {at: 1.6s, fault: settle}\n- {at: 1.8s, fault: pause, nodes: n2, for: 0.01s}\n"
-NEVER_MS = 10**7
 
-WITHOUT = {"replica reads": (), "digests": ("read_replica",), "answers": ("read_replica", "digest")}
-"""The methods that a client must lack, so that sunder uses this source."""
 POLLED = ["replica reads", "digests"]
-
-
-def make_store(source: str, guarantee: str = "eventual within 2 s", **options: Any) -> GossipStore:
-    base = WithSiblings if options.get("keeps_siblings") else Plain
-    client = type("Own", (base,), dict.fromkeys(WITHOUT[source]))
-    return type("Mine", (GossipStore,), {"client": client, "guarantees": {"register": guarantee}})(**options)
-
-
-def check(
-    database: sunder.Database, faults: str = CUT, workload: str = "register", **more: Any
-) -> sunder.Result:
-    usual = {"time_seconds": 1.6, "keys": 100, "rate": 30, "recovery_time_seconds": 5}
-    return run(database, faults, workload=WORKLOADS[workload], **usual | more)
 
 
 def measure(result: sunder.Result) -> Agreement:
@@ -62,14 +43,16 @@ def list_settled(result: sunder.Result) -> list[Operation]:
 
 
 @pytest.mark.parametrize("source", POLLED)
-@pytest.mark.parametrize(("lag", "load", "siblings"), [(0.5, 1.6, False), (3, 5.5, True), (3, 3, False)])
+@pytest.mark.parametrize(("lag", "load", "siblings"), [(0.5, 1.6, False), (3, 5.5, True), (6, 3, False)])
 def test_a_lag_is_timed_from_the_heal(source: str, lag: float, load: float, siblings: bool) -> None:
-    store = make_store(source, keeps_siblings=siblings, repair_from_ms=int(HEALED_MS + lag * 1000))
+    store = make_store(
+        source, "eventual within 10 s", keeps_siblings=siblings, repair_from_ms=int(HEALED_MS + lag * 1000)
+    )
     result = check(store, CUT + SKEW * (load > 3), time_seconds=load)
     time = measure(result)
     assert (time.source, time.after) == (source, "heal")
     assert time.differed_seconds <= lag <= (time.seconds or 0) + 0.02 <= lag + max(0.2, lag / 5)
-    assert result.verdict == ("invalid" if lag > 2 else "valid"), result.message
+    assert result.verdict == "valid", result.message
     last = max(time.rounds, key=lambda each: each.upper or 0).last
     assert last is not None and bool(last.key) == (source == "replica reads")
     assert source == "replica reads" or last.node == "n3"
@@ -82,7 +65,9 @@ def explain(result: sunder.Result) -> explanation.Explanation:
 
 @pytest.mark.parametrize("siblings", [True, False])
 def test_the_life_of_a_late_key_shows_where_the_time_went(siblings: bool) -> None:
-    store = make_store("replica reads", keeps_siblings=siblings, repair_from_ms=HEALED_MS + 3_000)
+    store = make_store(
+        "replica reads", keeps_siblings=siblings, reads_repair=True, repair_from_ms=HEALED_MS + 3_000
+    )
     found = explain(check(store))
     assert "during `partition" in found.clues[0] and "Most of the time went into one pause" in found.clues[1]
     assert found.node == "" and {row.kind for row in found.life.rows} >= {"change", "fault", "witness"}
@@ -127,8 +112,25 @@ def test_without_a_limit_a_difference_before_the_reads_is_no_anomaly(guarantee: 
 @pytest.mark.parametrize("source", POLLED)
 def test_writes_after_the_last_heal_must_converge_too(source: str) -> None:
     result = check(make_store(source, delay_ms=3_000, repair_from_ms=NEVER_MS), "[]")
-    assert "within 2 s of the last write, but agreed only after 3." in result.message
-    assert measure(result).source == source
+    time = measure(result)
+    assert (result.verdict, time.source, time.after, time.outcome) == ("invalid", source, "write", "never")
+
+
+@pytest.mark.parametrize("source", [*WITHOUT])
+@pytest.mark.parametrize("faults", [CUT, CUT + NEXT_ROUND], ids=["at-the-end", "after-a-round"])
+def test_a_run_whose_replicas_stay_different_stops_at_the_proof(source: str, faults: str) -> None:
+    store = make_store(source, "eventual within 4 s", repair_from_ms=NEVER_MS)
+    result = check(store, faults, time_seconds=2, recovery_time_seconds=30)
+    assert (result.verdict, result.figures.convergence.outcome) == ("invalid", "never")
+    assert 4 < result.history.last_ns / 1e9 - HEALED_MS / 1000 < 1.5 * 4
+
+
+@pytest.mark.parametrize("source", [*WITHOUT])
+def test_a_lost_write_is_awaited_only_once_in_a_run(source: str) -> None:
+    store = make_store(source, defect="loses-a-write", keeps_siblings=True)
+    result = check(store, CUT + NEXT_ROUND, time_seconds=2, recovery_time_seconds=20)
+    assert [each.checker for each in result.checks if each.fails] == ["lost_writes"]
+    assert result.figures.convergence.outcome == "lost-write" and 20e9 < result.history.last_ns < 30e9
 
 
 def test_digests_that_only_the_load_keeps_apart_are_timed_from_the_last_write() -> None:
@@ -145,7 +147,7 @@ def test_the_victim_of_a_linearizable_database_is_read_at_once() -> None:
     first = next(op for op in result.history.client if is_auditor(op.process))
     assert first.node == "n3" and first.invoke.time - settle.invoke.time < 1e7
     time = measure(result)
-    assert (result.verdict, time.source, time.came_last) == ("valid", "digests", "n3 caught up last")
+    assert (result.verdict, time.source, time.note) == ("valid", "digests", "n3 caught up last")
 
 
 def test_only_the_replicas_of_a_key_are_compared_and_recorded() -> None:

@@ -11,7 +11,7 @@ from commands import printed
 from log_store import Client, EventualLogStore, LogStore
 
 import sunder
-from sunder.checkers.health.agreement import Bounds
+from sunder.checkers.figures.convergence import Bounds
 from sunder.harness.core.spec import live_judging
 from sunder.history.op import SETTLE, is_auditor
 from sunder.nemeses import KILL, PARTITION, PAUSE
@@ -34,7 +34,7 @@ def run(
 
 
 def list_times(result: sunder.Result) -> Sequence[Bounds]:
-    time = result.figures.unrefuted_convergence
+    time = result.figures.convergence
     assert time is not None
     return time.rounds
 
@@ -196,16 +196,15 @@ TWO_KILLS = """
 def test_the_limit_holds_for_each_round() -> None:
     schedule = TWO_KILLS.replace("kill, nodes: n3", "pause, nodes: n3")
     result = run(EventualLogStore(reads="local", catch_up_ms=11_000), schedule, time_seconds=4)
-    [anomaly] = result.anomalies
-    assert "must agree within 10 s of the last heal, but agreed only after 11." in anomaly.message
-    assert "in round 1" in anomaly.message and not anomaly.unproven
+    [time] = list_times(result)
+    assert (result.verdict, time.round, time.outcome) == ("invalid", 1, "never") and 10 < time.lower < 11
 
 
 @pytest.mark.slow
 def test_one_write_of_a_round_that_arrives_late_breaks_the_limit() -> None:
     late = EventualLogStore(reads="local", defect="applies-one-write-late")
     result = run(late, [PARTITION], rate=200, time_seconds=6, nemesis_interval_seconds=3, keys=1000)
-    assert {each.kind for each in result.anomalies} == {"slow"}
+    assert {each.checker for each in result.anomalies} == {"convergence"}
 
 
 # Keys that last, and keys that retire
@@ -299,7 +298,7 @@ def test_a_member_that_lags_after_a_round_is_measured_and_drawn(tmp_path: Path) 
 
 
 def test_a_member_that_is_stuck_for_a_while_is_named_although_it_recovers() -> None:
-    result = run(Digested(catch_up_ms=15_000), RESTART, time_seconds=6, recovery_time_seconds=10)
+    result = run(Digested(catch_up_ms=11_000), RESTART, time_seconds=6, recovery_time_seconds=10)
     [found] = result.anomalies
     assert (found.kind, found.key) == ("other-position", "n3")
     assert found.message.endswith("after round 1")

@@ -10,12 +10,12 @@ from typing import Any
 
 import pytest
 from building import open_cluster, run_load
+from run_ends import read_final_state
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.running import run_checker
 from sunder.harness.core.cluster.connection import DriverConnection
-from sunder.harness.core.rounds.final_reads import read_final_state
 from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
 from sunder.workloads.connection import Delivery
@@ -91,7 +91,7 @@ def run(defect: str, **methods: Any) -> tuple[sunder.Verdict, sunder.History]:
         session.recorder.begin("safety")
         await run_load(session)
         session.recorder.begin("final")
-        await read_final_state(session, ())
+        await read_final_state(session)
         session.cluster.streams.close()
 
     world.run(phases())

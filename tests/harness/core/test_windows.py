@@ -25,7 +25,7 @@ import sunder
 from sunder.checkers import running
 from sunder.harness.core import keys
 from sunder.harness.core.execution import run as run_test
-from sunder.harness.core.rounds import comparison
+from sunder.harness.core.rounds import watcher
 from sunder.harness.core.spec import live_judging
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import health_sample, run_files
@@ -45,7 +45,7 @@ def _short_windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(keys, "GENERATION_NS", 200_000_000)
     monkeypatch.setattr(live_judging, "OPERATIONS_MIN", 0)
-    monkeypatch.setattr(comparison, "PATIENCE_NS", 0)
+    monkeypatch.setattr(watcher, "PATIENCE_NS", 0)
     monkeypatch.setattr("sunder.harness.judging.windows.UNSAMPLED_EVENTS_MAX", 0)
     yield
     Losing.lost.clear()

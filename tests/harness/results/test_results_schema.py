@@ -107,10 +107,10 @@ def test_fields_of_later_releases_are_ignored(tmp_path: Path) -> None:
     assert read.verdict is Valid.VALID
 
 
-@pytest.mark.parametrize("version", [1, 3])
+@pytest.mark.parametrize("version", [1, 4])
 def test_results_of_another_version_are_refused_in_a_sentence(tmp_path: Path, version: int) -> None:
     with pytest.raises(UsageError) as problem:
         run_folder.read_run(saved(tmp_path, version=version))
     told = str(problem.value)
     assert f"has format version {version}, but" in told
-    assert told.endswith({1: "use the build that wrote it", 3: "upgrade sunder"}[version])
+    assert told.endswith({1: "use the build that wrote it", 4: "upgrade sunder"}[version])

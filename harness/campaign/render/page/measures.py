@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE
+from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE, describe_exceptions
 from sunder.harness.campaign.records import Convergence, Totals
 from sunder.harness.campaign.render.page.links import link_job
 from sunder.harness.campaign.triage import Longest, Summary
 from sunder.harness.common.wording import format_seconds
-from sunder.harness.results.figures import UNMEASURED, describe_excused, describe_judged
+from sunder.harness.results.figures import describe_excused, describe_judged
 from sunder.harness.results.report.markup import Content, Markup, el
 from sunder.harness.results.report.parts import format_message, icon
 from sunder.history.plural import count
@@ -37,7 +38,15 @@ def read_counts(totals: Totals) -> dict[str, int | None]:
 
 
 def format_longest(time: Convergence) -> str:
-    return f"{'≥ ' if time.never else ''}{format_seconds(time.longest_seconds)}"
+    match time.outcome:
+        case TimeOutcome.AGREED | TimeOutcome.LOST:
+            return format_seconds(time.longest_seconds)
+        case TimeOutcome.INTERRUPTED:
+            return f"≥ {format_seconds(time.longest_seconds)}"
+        case TimeOutcome.NEVER:
+            return "never"
+        case TimeOutcome.UNMEASURED:
+            return "not measured"
 
 
 def render(s: Summary) -> Markup:
@@ -47,9 +56,8 @@ def render(s: Summary) -> Markup:
 
 def _render_system(system: str, s: Summary) -> Iterator[Markup]:
     worse = [each.measure for each in s.open_regressions if each.system == system]
-    slowest = min(
-        (each for each in s.convergence if each.system == system), key=lambda e: e.kind, default=None
-    )
+    time = s.figures[system].convergence
+    slowest = next((e for e in s.convergence if time and (e.system, e.kind) == (system, time.outcome)), None)
     outage = next((each for each in s.outages if each.system == system), None)
     tiles = [*_list_tiles(s.figures[system], worse, slowest, outage)]
     earlier = s.previous.report.figures.get(system, Totals()) if s.previous else Totals()
@@ -71,12 +79,17 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
         yield el("h3", system)
     if tiles:
         yield el("dl", *map(draw, tiles), class_="tiles")
-    if s.figures[system].compared_answers:
+    if advice := s.figures[system].advice:
         yield el(
-            "p", format_message(f"Some of these times compare only answers, so {UNMEASURED}."), class_="hint"
+            "p", format_message(f"Some of these times compare only answers, so {advice}."), class_="hint"
         )
     if slowest and slowest.job.came_last:
-        yield el("p", format_message(f"In the longest convergence, {slowest.job.came_last}."), class_="hint")
+        about = (
+            "Convergence was not measured:"
+            if slowest.kind == TimeOutcome.UNMEASURED
+            else "In the longest convergence,"
+        )
+        yield el("p", format_message(f"{about} {slowest.job.came_last}."), class_="hint")
 
 
 def _list_tiles(
@@ -95,10 +108,13 @@ def _list_tiles(
         tone, heals = Valid.UNKNOWN if CONVERGENCE in worse else None, count(time.rounds, "heal")
         if (median := time.median_seconds) is not None:
             yield Tile(MEDIAN, format_seconds(median), f"after {heals} with something to repair", tone)
-        # A heal without agreement is not a failure by itself: even in a valid job, the next fault may come before the
-        # replicas agree.
-        note = f"no agreement after {time.never:,} of {heals}" if time.never else "in the slowest job"
-        if slowest and not slowest.kind and slowest.job.verdict is Valid.INVALID:
+        # Replicas that never agreed are no failure by themselves, because a database need not guarantee that they do.
+        note = "; ".join(describe_exceptions(time)) or "in the slowest job"
+        if (
+            slowest
+            and slowest.kind in (TimeOutcome.NEVER, TimeOutcome.LOST)
+            and slowest.job.verdict is Valid.INVALID
+        ):
             tone = Valid.INVALID
         yield Tile(LONGEST, format_longest(time), link_job(note, slowest.job) if slowest else note, tone)
     if members := figures.members:

@@ -10,6 +10,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import coverage
 from sunder.harness.campaign.records import Outcome
@@ -115,8 +116,16 @@ def _draw_times(s: Summary) -> Iterator[Markup]:
     """Yields histograms of the times of all heals and members."""
     for system in s.figures:
         jobs = [job for job in s.jobs if job.settings.system == system]
-        if heals := [each for job in jobs for each in job.rounds]:
-            yield _draw_histogram("Heals", system, "by convergence time, in seconds", heals)
+        ended = (
+            each
+            for job in jobs
+            for each in job.rounds
+            if each.outcome not in (TimeOutcome.INTERRUPTED, TimeOutcome.UNMEASURED)
+        )
+        if heals := [each.upper for each in ended]:
+            yield _draw_histogram(
+                "Heals", system, "by convergence time in seconds, unless interrupted", heals
+            )
         if catchups := [each for job in jobs for each in job.catchups]:
             yield _draw_histogram("Members", system, "by the time to catch up, in seconds", catchups)
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.figures import CONVERGENCE, HINTS, OUTAGE, STALE_READS
+from sunder.harness.campaign.figures import CONVERGENCE, HINTS, OUTAGE, STALE_READS, describe_exceptions
 from sunder.harness.campaign.figures import SIBLINGS as MOST_SIBLINGS
 from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
@@ -19,7 +19,6 @@ from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import titled_section
-from sunder.history.plural import count
 
 RECENT, CAMPAIGNS_MAX = 30, 366
 """The charts show the recent campaigns. Wider ones, which are folded away, show at most CAMPAIGNS_MAX."""
@@ -165,11 +164,12 @@ def _read_count(number: int | None) -> Bar:
 def _read_convergence(figures: Totals) -> Bar:
     if (time := figures.convergence) is None:
         return UNMEASURED
+    longest = ", ".join([f"longest {format_longest(time)}", *describe_exceptions(time)])
     if time.median_seconds is None:
-        return Bar(f"median and 99th percentile not recorded, longest {format_longest(time)}", 0, None)
+        has_none = time.never or time.interrupted or time.unmeasured
+        return Bar(longest if has_none else f"median and 99th percentile not recorded, {longest}", 0, None)
     tail = "not recorded" if time.p99_seconds is None else format_seconds(time.p99_seconds)
-    words = f"median {format_seconds(time.median_seconds)}, 99th percentile {tail}, longest {format_longest(time)}"
-    words += f", no agreement after {count(time.never, 'heal')}" if time.never else ""
+    words = f"median {format_seconds(time.median_seconds)}, 99th percentile {tail}, {longest}"
     if time.p99_seconds is None:
         return Bar(words, time.median_seconds, time.median_seconds)
     return Bar(words, time.median_seconds, time.p99_seconds, top=tail)

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 import yaml
-from commands import ROOT
+from commands import ROOT, printed
 
 import sunder
-from sunder.checkers.health.agreement import Agreement
+from sunder.checkers.figures.convergence import Agreement
 from sunder.checkers.verdict import Valid
 from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.core.nemesis.effects import Effects
@@ -77,13 +77,27 @@ def delay_hints(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
 )
 def test_a_planted_lag_is_reported_with_and_without_load(delay_hints: Any, lag: float, load: str) -> None:
     delay_hints(lag)
-    result = run(time=load, convergence_max="2s")
+    result = run(time=load, convergence_max="10s")
     time = measure(result)
     assert (time.seconds, time.is_quiet) == (pytest.approx(lag, abs=0.1), False)
-    assert time.came_last.startswith("n1 got k") and time.came_last.endswith(" last, by a hint")
-    assert time.came_last in dict(list_main(result))["data"]
-    assert result.verdict is (Valid.INVALID if lag > 2 else Valid.VALID)
-    assert (time.came_last in result.message) == (lag > 2)
+    assert time.note.startswith("n1 got k") and time.note.endswith(" last, by a hint")
+    assert time.note in dict(list_main(result))["data"]
+    assert result.verdict is Valid.VALID
+
+
+def test_a_lag_beyond_the_limit_ends_the_run_and_is_no_other_anomaly(delay_hints: Any) -> None:
+    delay_hints(20)
+    result = run(convergence_max="4s")
+    assert [each.kind for each in result.anomalies] == ["slow"]
+    assert result.history.last_ns / SECOND < HEALED_SECONDS + 1.5 * 4
+
+
+@pytest.mark.slow
+def test_replicas_that_have_all_lost_a_write_agree(workdir: Path) -> None:
+    printed(["run", "--plant", "exchange-overwrites", "--seed", "1"], 1)
+    time = measure(sunder.check("runs/latest"))
+    assert time.outcome == "lost-write" and time.note.startswith("all replicas lack a write of k")
+    assert all(each.upper is not None for each in time.rounds)
 
 
 @pytest.mark.parametrize(
@@ -97,7 +111,7 @@ def test_a_planted_lag_is_reported_with_and_without_load(delay_hints: Any, lag: 
 def test_the_last_replica_names_what_repaired_it(
     cause: str, options: dict[str, Any], more: dict[str, Any]
 ) -> None:
-    assert measure(run(options=options, **more)).came_last.endswith(f" last, by {cause}")
+    assert measure(run(options=options, **more)).note.endswith(f" last, by {cause}")
 
 
 def test_measuring_repairs_no_replica_and_changes_no_answer(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,13 +121,13 @@ def test_measuring_repairs_no_replica_and_changes_no_answer(monkeypatch: pytest.
 
     measured = run(options=NO_REPAIR | {"read_repair": "blocking"})
     time = measure(measured)
-    assert time.seconds is None and time.came_last.startswith("n1 was still behind on k")
+    assert time.seconds is None and time.note.startswith("n1 was still behind on k")
     monkeypatch.setattr(DynamoInspector, "follow_writes", Inspector.follow_writes)
     assert describe(run(options=NO_REPAIR | {"read_repair": "blocking"})) == describe(measured)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("limit", "verdict"), [("0.5s", Valid.INVALID), ("3s", Valid.VALID)])
+@pytest.mark.parametrize(("limit", "verdict"), [("1.5s", Valid.INVALID), ("3s", Valid.VALID)])
 def test_a_heal_that_the_next_fault_cuts_short_has_only_a_lower_bound(
     delay_hints: Any, limit: str, verdict: Valid
 ) -> None:
@@ -123,8 +137,7 @@ def test_a_heal_that_the_next_fault_cuts_short_has_only_a_lower_bound(
     [cut], [_] = time.cut_short, time.rounds
     assert (cut.lower, cut.upper) == (pytest.approx(1, abs=0.05), None)
     assert result.verdict is verdict
-    worst = "agreed only after 2.0 s (the heal at 3.5 s)", "the limit was broken 2 times"
-    assert [each in result.message for each in worst] == [verdict is Valid.INVALID] * 2
+    assert ("never seen to agree (the heal at 3.5 s)" in result.message) == (verdict is Valid.INVALID)
 
 
 @pytest.mark.parametrize(
@@ -220,7 +233,7 @@ def test_an_earlier_heal_does_not_prove_the_limit_for_one_that_a_silent_node_hid
 def test_a_node_that_clients_cannot_reach_is_not_blamed_for_its_silence(
     monkeypatch: pytest.MonkeyPatch, is_cut_off: bool, verdict: Valid
 ) -> None:
-    silence_n3(monkeypatch, 9)
+    silence_n3(monkeypatch, 11)
     cut_off = "- {at: 1s, fault: cut-off-clients, nodes: n3, for: 1.8s}\n" if is_cut_off else ""
     faults = EARLY_HEAL + KILL + cut_off + "- {at: 2.9s, fault: pause, nodes: n2, for: 0.01s}"
     assert run(faults, time="3s", convergence_max="1s").verdict is verdict
@@ -242,7 +255,7 @@ def test_quiet_replicas_are_judged_if_the_last_heal_of_a_round_is_unverified(
 def test_rot_that_shows_only_at_a_later_restart_is_followed() -> None:
     faults = "- {at: 2s, fault: rot, nodes: n1, flips: 20, for: 0.1s}\n- {at: 3s, fault: kill, nodes: n1, for: 0.01s}"
     result = run(faults, rate=40, time="3.2s", convergence_max="1s", recovery_time="2s")
-    assert measure(result).came_last.startswith("n1 was still behind")
+    assert measure(result).note.startswith("n1 was still behind")
 
 
 @pytest.mark.parametrize(("limit", "most"), [("KEYS_MAX", 4), ("ALL_WRITES_MAX", 8)])

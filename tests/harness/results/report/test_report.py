@@ -250,7 +250,7 @@ def test_only_lost_data_comes_before_members_that_differ(other: str, first: str)
     assert f"Found by {first} Broken guarantee" in rendered(parse(""), result).text
 
 
-@pytest.mark.parametrize("kind", ["hint-lost", "diverged", "slow"])
+@pytest.mark.parametrize("kind", ["digests-differ", "diverged", "slow"])
 def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> None:
     time = {
         "source": "answers",

@@ -8,6 +8,7 @@ from typing import Any
 from failures import make_failure
 from msgspec.structs import replace
 
+from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import AnyRecord, Outcome, SmallRun, Started, Trace
@@ -40,6 +41,16 @@ def job(
 
 def green(**more: Any) -> Outcome:
     return job(Valid.VALID, **more)
+
+
+def timed(*times: float | Time) -> dict[str, Any]:
+    """Returns the fields of a job with these heals. A number is the time by which the replicas agreed."""
+    rounds = tuple(each if isinstance(each, Time) else Time(TimeOutcome.AGREED, upper=each) for each in times)
+    return {"rounds": rounds, "convergence": max(rounds, key=lambda each: each.rank)}
+
+
+def never(seconds: float) -> Time:
+    return Time(TimeOutcome.NEVER, seconds)
 
 
 def red(run: str, *failures: Failure, **more: Any) -> Outcome:

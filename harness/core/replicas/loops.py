@@ -12,10 +12,11 @@ from dataclasses import dataclass
 import msgspec
 
 from sunder.checkers.health.digests import LOOP, Digest, Loop
+from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.logs.log_lines import moment
-from sunder.harness.core.session import Session
 from sunder.harness.core.spec.declared_lines import Declared
 from sunder.history.generator import SECOND
+from sunder.history.recorder import Recorder
 
 REPEATS_MIN = 10
 LINE_MAX = 500
@@ -48,8 +49,8 @@ class LoopWatch:
     No fault may be active, and clients must send nothing.
     """
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
+    def __init__(self, cluster: RunningCluster, recorder: Recorder) -> None:
+        self._cluster, self._recorder = cluster, recorder
         self._stalls: dict[str, _Stall] = {}
         self._has_found = False
 
@@ -63,7 +64,7 @@ class LoopWatch:
 
         While a member is behind and stays at the same position, reads its log once per second.
         """
-        world, recorder = self._session.world, self._session.recorder
+        world, recorder = self._cluster.world, self._recorder
         now_ns, ahead = world.now_ns(), max(each.position or 0 for each in answers.values())
         for node, said in answers.items():
             if self._has_found or said.position is None or said.position == ahead:
@@ -85,8 +86,8 @@ class LoopWatch:
 
         Removes timestamps but keeps other numbers, because lines with different numbers show progress.
         """
-        await self._session.world.copy_logs()
-        output, declared = self._session.world.output(node), Declared.of(self._session.test)
+        await self._cluster.world.copy_logs()
+        output, declared = self._cluster.world.output(node), Declared.of(self._cluster.test)
         lines = (line for log in (output, *output.files.values()) for line in log.text.splitlines())
         finished = (
             line

@@ -6,6 +6,7 @@ from typing import Any
 from log_store import MS, Client
 
 import sunder
+from sunder.workloads import WORKLOADS
 
 DEFECTS = ("none", "loses-a-write", "holds-back-a-write", "n3-keeps-k0-empty", "keeps-a-failed-write")
 
@@ -143,3 +144,26 @@ class GossipStore(sunder.Database, sunder.Simulated):
 
     def simulate(self, node: str, nodes: tuple[str, ...], runtime: Any) -> Any:
         return Server(self, runtime, nodes)
+
+
+HEALED_MS, NEVER_MS = 1_500, 10**7
+CUT = "- {at: 0.7s, fault: partition, between: [[n1, n2], [n3]], mode: reject, for: 0.8s}\n"
+
+WITHOUT = {"replica reads": (), "digests": ("read_replica",), "answers": ("read_replica", "digest")}
+"""The methods that a client must lack, so that sunder uses this source."""
+
+
+def make_store(source, guarantee="eventual within 2 s", methods=None, **options):
+    base = WithSiblings if options.get("keeps_siblings") else Plain
+    client = type("Own", (base,), dict.fromkeys(WITHOUT[source]) | (methods or {}))
+    return type("Mine", (GossipStore,), {"client": client, "guarantees": {"register": guarantee}})(**options)
+
+
+def check(database, faults=CUT, workload="register", **more):
+    usual = {"world": sunder.Simulator(nodes=3), "seed": 1, "time_seconds": 1.6, "keys": 100, "rate": 30}
+    usual |= {
+        "workload": WORKLOADS[workload],
+        "script": sunder.FaultScript(faults),
+        "recovery_time_seconds": 5,
+    }
+    return sunder.run(sunder.Test(database=database, **usual | more))
