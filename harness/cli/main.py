@@ -146,14 +146,26 @@ def call(arguments: Sequence[str]) -> int:
         return _complain("interrupted", exits.INTERRUPTED)
     except RecursionError:
         return _complain("the input is nested too deeply to be read", exits.USAGE)
-    except Exception as problem:
-        if isinstance(problem, OSError) and (sentence := explain_file_error(problem)):
-            return _complain(sentence, exits.HARNESS_ERROR)
-        screen.lines(traceback.format_exc().rstrip(), sys.stderr)
-        plugins = os.environ.get("SUNDER_PLUGINS", "").split(os.pathsep)
-        files = [frame.filename for frame in traceback.extract_tb(problem.__traceback__)]
-        culprit = next((f"the plugin {file}" for file in plugins if file in files), "sunder itself")
-        return _complain(f"{culprit} failed: see the traceback above", exits.HARNESS_ERROR)
+    except BaseException as problem:  # also SystemExit, whose code would look like a verdict
+        return _complain(_explain_failure(problem), exits.HARNESS_ERROR)
+
+
+def _explain_failure(problem: BaseException) -> str:
+    """Returns a sentence about an unexpected error. Prints its traceback, unless the cause is a limit of this machine."""
+    if isinstance(problem, MemoryError):
+        return "there is too little memory, so there is no verdict: free some, or raise the limit of this process"
+    if isinstance(problem, OSError) and (sentence := explain_file_error(problem)):
+        return sentence
+    frames = traceback.extract_tb(problem.__traceback__)
+    if isinstance(problem, SystemExit) and frames[-1].filename == click.core.__file__:  # its answer to EPIPE
+        return "the command has not finished, because the reader of a pipe has closed it"
+    screen.lines("".join(traceback.format_exception(problem)).rstrip(), sys.stderr)
+    plugins, files = (
+        os.environ.get("SUNDER_PLUGINS", "").split(os.pathsep),
+        [each.filename for each in frames],
+    )
+    culprit = next((f"the plugin {file}" for file in plugins if file in files), "sunder itself")
+    return f"{culprit} failed: see the traceback above"
 
 
 def _no_such_option(problem: click.NoSuchOption) -> str:

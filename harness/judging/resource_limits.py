@@ -140,9 +140,11 @@ class ResourceLimits:
         self._over(signal.SIGALRM, None)
 
     def too_little(self, problem: OverBudget | MemoryError) -> str:
-        """Returns the reason why judging stopped."""
+        """Returns the reason why judging stopped. Raises the problem if a limit that is not sunder's may be its cause."""
         if isinstance(problem, OverBudget):
             return str(problem)
+        if resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY:
+            raise problem
         assert self.memory_bytes is not None, problem
         return f"the memory limit of {self.memory_bytes / 1e9:.1f} GB is too low; raise --memory"
 
