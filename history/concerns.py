@@ -7,7 +7,7 @@ import msgspec
 CONCERN = "concern"
 """The name of the observation."""
 
-ConcernKind = Literal["intact", "storage", "giving-up"]
+ConcernKind = Literal["intact", "serving", "storage", "giving-up"]
 
 
 class Concern(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -26,7 +26,14 @@ class Concern(msgspec.Struct, frozen=True, omit_defaults=True):
         return f"{self.kind}:{self.subject}"
 
 
+_ADVICE = "if such values are not supported, refuse them, or declare `tolerance: {value_bytes_max: BYTES}`"
+
+
+def build_hang_concern(problem: str) -> Concern:
+    """Returns the concern for nodes that have stopped serving after a large value, although they still run."""
+    return Concern("serving", "nodes", f"Hang: {problem}; {_ADVICE}", is_bug=True)
+
+
 def build_damage_concern(problem: str) -> Concern:
     """Returns the concern for a large value that was acknowledged, and then came back cut or changed."""
-    advice = "if such values are not supported, refuse them, or declare `tolerance: {value_bytes_max: BYTES}`"
-    return Concern("intact", "values", f"Damaged value: {problem}; {advice}", is_bug=True)
+    return Concern("intact", "values", f"Damaged value: {problem}; {_ADVICE}", is_bug=True)

@@ -4,7 +4,7 @@ A concern is something suspicious that no operation of a client shows, such as a
 code that sees it records a `Concern`, and says whether it proves a bug. No checker needs a condition for it.
 """
 
-from sunder.checkers.kinds import Kind
+from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Checker, Verdict, anomaly, conclude, mark_unmet
 from sunder.history.concerns import CONCERN, Concern
@@ -20,10 +20,11 @@ class Concerns(Checker):
     guarantee = bool
     kinds = {
         "intact": "acknowledged {} come back unchanged",
+        "serving": "the {} still serve clients after a large value",
         "storage": "{} keeps all its data where disk faults reach it",
         "giving-up": "{} gives up after a file error only because of this error",
     }
-    rank = (Kind("intact", "Damaged value"),)
+    rank = (Kind("intact", "Damaged value"), Kind("serving", "Hang", category=Category.OUTAGE))
     sorts_anomalies = True
 
     @classmethod

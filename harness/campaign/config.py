@@ -85,6 +85,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """If only the budget ends the campaign, maps each world and workload to its share of the time."""
     omitted: tuple[str, ...] = ()
     """The workloads that the database has, but that do not fit into this campaign."""
+    first_jobs: tuple[Settings, ...] = ()
+    """The runs that were invalid while the campaign was prepared. They run again as jobs, so that it reports them."""
 
     def with_notes(self, file: Path) -> Plan:
         return replace(self, notes_file=file, notes=notes.read(file))
@@ -112,9 +114,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def labelled(self) -> dict[str, Settings]:
-        return {self._label(each): each for each in self.configurations}
+        return {self.label(each): each for each in self.configurations}
 
-    def _label(self, s: Settings) -> str:
+    def label(self, s: Settings) -> str:
         """Returns the label of a configuration.
 
         In a campaign that only the budget ends, the label leaves out the length of a job, because `--resume` with
@@ -154,7 +156,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         spread: list[tuple[float, str, int]] = []
         places = {name: place for place, name in enumerate(self.labelled)}
         for part in self.parts:
-            names = [*map(self._label, part.configurations)]
+            names = [*map(self.label, part.configurations)]
             for (place, number), name in itertools.product(enumerate(part.seeds), names):
                 seed = number if number >= 0 else first_new + (-1 - number) * len(places) + places[name]
                 spread.append((place / len(part.seeds), name, seed))

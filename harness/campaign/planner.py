@@ -82,6 +82,10 @@ class Planner:
             else:
                 self._begun[each.configuration] += 1
                 self.add(each)
+        for s in plan.first_jobs:
+            if (label := plan.label(s)) in self.configurations and (label, s.seed) not in done:
+                done.add((label, s.seed))
+                self._again.append(self._make_job(label, s))
         self._listed = defaultdict[str, deque[tuple[int, str, int]]](deque)
         """The place, the configuration and the seed of each waiting job that the user has listed, by its world."""
         for place, (label, seed) in enumerate(() if plan.shares else plan.list_jobs(first_seed)):

@@ -4,13 +4,14 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.config import Plan
 from sunder.harness.common.errors import FailedStart, MachineProblem, NoProgress, UsageError
-from sunder.harness.config.build import build_test
+from sunder.harness.config.build import build_test, make_trial
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.smoke_test import try_test
-from sunder.harness.core.spec import secrets
+from sunder.harness.core import execution
+from sunder.harness.core.smoke_test import list_tried
 from sunder.harness.core.text_trial import needs_text_trial
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 
@@ -18,14 +19,17 @@ from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 def leave_out_unfit(plan: Plan, seconds_max: float, tell: Callable[[str], None]) -> Plan:
     """Returns the plan without the workloads whose text has not passed its trial within this time.
 
-    A plan whose jobs the user has listed stays as it is.
+    If the trial is invalid, it becomes the first job. A plan whose jobs the user has listed stays as it is.
     """
     found = plan.configurations if plan.shares else ()
     unfit = {each.workload for each in found if needs_text_trial(DATABASES[each.system], each.workload)}
     others = [each for each in found if each.workload not in unfit]
     if not (unfit and others):
         return plan
-    tried, reason = _try_workloads(others[0], seconds_max)
+    trial = make_trial(replace(others[0], nemesis=()))
+    tried, reason, has_failed = _try_workloads(trial, seconds_max)
+    if has_failed:
+        plan = replace(plan, first_jobs=(*plan.first_jobs, trial))
     if not (unfit := unfit.difference(tried)):
         return plan
     tell(
@@ -46,16 +50,18 @@ def leave_out_unfit(plan: Plan, seconds_max: float, tell: Callable[[str], None])
     )
 
 
-def _try_workloads(settings: Settings, seconds_max: float) -> tuple[list[str], str]:
-    """Returns the workloads that `sunder try` does not leave out, and what to tell the user about the others."""
-    if reason := find_world(settings.world).why_unavailable():  # the jobs may run on a cluster
-        return [], reason
-    calm = replace(settings, nemesis=(), faults=None, rounds=0, preload_mb=0, vary=(), seed=1)
+def _try_workloads(trial: Settings, seconds_max: float) -> tuple[list[str], str, bool]:
+    """Returns the workloads that `sunder try` does not leave out, what to tell the user about the others, and whether the
+    trial is invalid.
+    """
+    if reason := find_world(trial.world).why_unavailable():  # the jobs may run on a cluster
+        return [], reason, False
     try:
-        secrets.add_secrets(test := build_test(calm))
         with at_most(max(1, seconds_max)):
-            return try_test(test, lambda _has_passed, _text: None), "`sunder try` says why"
+            result = execution.run(build_test(trial))
     except TimeIsUp:
-        return [], "the trial needs a longer --budget"
+        return [], "the trial needs a longer --budget", False
     except (UsageError, MachineProblem, FailedStart, NoProgress) as problem:
-        return [], str(problem)
+        return [], str(problem), False
+    reason = "`sunder try` says why" if result.verdict is Valid.UNKNOWN else result.reason
+    return list_tried(result.history), reason, result.verdict is Valid.INVALID

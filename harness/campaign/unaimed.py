@@ -96,7 +96,8 @@ def make_plan(
     real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
     implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
     usual = _list_configurations(system, world or implied or real, own)
-    faster = [] if world else _simulate_time(usual[0], own, tell, smoke_test_seconds)
+    invalid = list[Settings]()
+    faster = [] if world else _simulate_time(usual[0], own, tell, smoke_test_seconds, invalid.append)
     chosen = _leave_out_heavy(faster or usual, core_seconds, tell)
     shares, servers = _divide(chosen, 1), list[Settings]()
     if faster:
@@ -115,7 +116,7 @@ def make_plan(
     plan = config.plan(content, name=system, source=system, **own)
     omitted = tuple(sorted({each.workload for each in usual} - {each.workload for each, _ in shares}))
     by_name = {(each.world, each.workload): share for each, share in shares}
-    return replace(plan, omitted=omitted, shares=by_name)
+    return replace(plan, omitted=omitted, shares=by_name, first_jobs=tuple(invalid))
 
 
 def _share_with(
@@ -161,7 +162,11 @@ def _list_configurations(system: str, world: str | None, own: Mapping[str, Any])
 
 
 def _simulate_time(
-    usual: Settings, own: Mapping[str, Any], tell: Callable[[str], None], smoke_test_seconds: float
+    usual: Settings,
+    own: Mapping[str, Any],
+    tell: Callable[[str], None],
+    smoke_test_seconds: float,
+    on_invalid: Callable[[Settings], None],
 ) -> list[Settings]:
     """Returns the configurations for a world with simulated time that can replace the usual world.
 
@@ -174,7 +179,9 @@ def _simulate_time(
     try:
         if not (reason := world.why_unavailable()):
             found = _list_configurations(usual.system, world.name, own)
-            if not (smoke_test_seconds > 0 and (reason := try_short_run(found[0], smoke_test_seconds))):
+            if not (
+                smoke_test_seconds > 0 and (reason := try_short_run(found[0], smoke_test_seconds, on_invalid))
+            ):
                 return found
     except (UsageError, MachineProblem) as problem:
         reason = str(problem)
@@ -185,18 +192,22 @@ def _simulate_time(
     return []
 
 
-def try_short_run(settings: Settings, seconds_max: float | None) -> str:
-    """Makes a short run without faults.
+def try_short_run(
+    settings: Settings, seconds_max: float | None, on_invalid: Callable[[Settings], None] = lambda _: None
+) -> str:
+    """Makes a short run without faults. If it is invalid, passes its settings to `on_invalid`.
 
     Returns its message if it ends in a harness error or no operation is answered, or else "". A run that only takes too
     long counts as fine.
     """
-    calm = replace(settings, nemesis=(), faults=None, rounds=0, preload_mb=0)
+    calm = replace(settings, nemesis=(), faults=None, rounds=0, preload_mb=0, time_seconds=1, rate=30, seed=1)
     try:
         with at_most(seconds_max):
-            result = run_settings(replace(calm, time_seconds=1, rate=30, seed=1), lean=True)
+            result = run_settings(calm, lean=True)
     except TimeIsUp:
         return ""
+    if result.verdict == "invalid":
+        on_invalid(calm)
     return "" if result.verdict != "harness-error" and result.history.answered else result.message
 
 

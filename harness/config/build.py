@@ -2,6 +2,9 @@
 
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
+
+from msgspec import structs
 
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_settings, make_test
@@ -17,6 +20,13 @@ from sunder.nemeses.schedule import Schedule
 def build_test(settings: Settings, schedule: Schedule | None = None, *, lean: bool = False) -> Test:
     """Returns the test that these settings describe. With a schedule, it repeats the run that the schedule comes from."""
     return label(make_test(settings if schedule else draw_settings(settings), schedule, lean=lean))
+
+
+def make_trial(settings: Settings) -> Settings:
+    """Returns the settings of a run that takes the steps of `sunder try` on the same database."""
+    calm: dict[str, Any] = {"faults": None, "rounds": 0, "vary": (), "dense": False, "crashed_start": False}
+    short: dict[str, Any] = {"time_seconds": 1.0, "preload_mb": 0, "large_values": False, "fail_fast": False}
+    return structs.replace(settings, trial=True, seed=1, **calm, **short)
 
 
 def label(test: Test) -> Test:

@@ -1,4 +1,8 @@
-"""Runs a test in its world, and judges its history: afterwards, or in a second process while the run lasts."""
+"""Runs a test in its world, and judges its history: afterwards, or in a second process while the run lasts.
+
+A run may need a second cluster: for the trial of large values, or for a control start. That cluster is judged too, and if
+it is invalid, its history and its result are those of the run.
+"""
 
 from __future__ import annotations
 
@@ -12,34 +16,37 @@ from typing import TYPE_CHECKING
 
 from msgspec import structs
 
+from sunder.checkers.obligations import Status
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import masking, scratch
 from sunder.harness.common import progress as display
 from sunder.harness.common.errors import (
     MachineProblem,
+    NodeProblem,
     NoProgress,
     UsageError,
     describe_error,
     identify_error,
 )
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.participants.value_limit import read_outcome
 from sunder.harness.core.private_folder import open_private_folder
-from sunder.harness.core.runner import run_rounds
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import secrets
 from sunder.harness.core.spec.live_judging import has_judge, is_judged_live
 from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
+from sunder.harness.core.work import choose_work
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.prefix_judge import PrefixJudge
 from sunder.harness.judging.result import Recorded, Result, build_result
 from sunder.harness.judging.verdicts import HarnessError, Judged, judge
+from sunder.history.blocks import compress
 from sunder.history.journal import read_journal, read_text
-from sunder.history.op import SHORT_VALUES
 from sunder.history.stream import has_operations
-from sunder.nemeses.schedule import describe_damaged_value, read_value_limit
+from sunder.timeline.observations import list_exits
 
 if TYPE_CHECKING:
     from sunder.harness.judging.judge_process import JudgeProcess
@@ -81,7 +88,9 @@ def run(
     if progress is None and display.is_shown():
         progress = _watch_rounds()
     if test.lacks_value_limit:
-        test = _try_large_values(test)
+        if (trial := _try_large_values(test)).verdict is Valid.INVALID:
+            return _replace_history(trial, folder)
+        test = _with_value_limit(test, trial)
     with ExitStack() as stack:
         if folder is None and has_judge(test):  # the judge reads the history from a file
             folder = stack.enter_context(scratch.folder("run"))
@@ -91,14 +100,18 @@ def run(
         decision, history = _judge(test, recorded, live)
         if folder is not None and decision.verdict is not Valid.INVALID and not keeps_evidence:
             test.world.discard_evidence(folder)
-    if recorded.has_failed_start and not _can_start(control := replace(test, is_control_start=True)):
-        # The cluster does not start without the crash either, so the crash is not to blame. Replace this history with a
-        # run without the crash. If a script or a schedule has the crash, the new run only reports the failed start.
-        if own_folder is not None:
-            (own_folder / run_files.HISTORY).unlink(missing_ok=True)
-        ordinary = replace(test, crashed_start=False)
-        instead = control if ordinary.first_crashes else ordinary
-        return run(instead, folder=own_folder, progress=progress, keeps_evidence=keeps_evidence)
+    if recorded.has_failed_start:
+        started = _start_without_crash(control := replace(test, is_control_start=True))
+        if started is None:
+            # The cluster does not start without the crash either, so the crash is not to blame. Replace this history with
+            # a run without the crash. If a script or a schedule has the crash, the new run only reports the failed start.
+            if own_folder is not None:
+                (own_folder / run_files.HISTORY).unlink(missing_ok=True)
+            ordinary = replace(test, crashed_start=False)
+            instead = control if ordinary.first_crashes else ordinary
+            return run(instead, folder=own_folder, progress=progress, keeps_evidence=keeps_evidence)
+        if started.verdict is Valid.INVALID and decision.verdict is not Valid.INVALID:
+            return _replace_history(started, own_folder)
     if decision.verdict is not Valid.INVALID and not keeps_evidence:
         recorded = structs.replace(recorded, capture=b"", changes=b"")
     seconds = perf_counter() - began
@@ -110,32 +123,59 @@ def run(
     return result
 
 
-def _can_start(control: Test) -> bool:
+def _run_aside(test: Test) -> Result:
+    """Runs and judges a test that ends before its load begins. It writes no files."""
+    began, recorded = perf_counter(), _record_in_world(test, None, None, None)
+    return build_result(*_judge(test, recorded, None), recorded=recorded, seconds=perf_counter() - began)
+
+
+def _replace_history(aside: Result, folder: Path | None) -> Result:
+    """Makes the history of a second cluster that of the run in this folder. Returns `aside`."""
+    if folder is not None:
+        (folder / run_files.HISTORY).write_bytes(compress(aside.recorded.journal))  # it is masked already
+    return aside
+
+
+def _start_without_crash(control: Test) -> Result | None:
+    """Returns the result of a control start, or None if the cluster does not start."""
     display.detail(lambda: "starting the cluster without the crash")
     try:
-        return not _record_in_world(control, None, None, None).errors
+        started = _run_aside(control)
     except (UsageError, MachineProblem, NoProgress):
-        return False
+        return None
+    return None if started.recorded.errors else started
 
 
-def _try_large_values(test: Test) -> Test:
-    """Finds the size limit for large values on a cluster without faults (participants/value_limit.py).
-
-    Returns the test with that limit, or with 0 if no size has passed.
-    """
+def _try_large_values(test: Test) -> Result:
+    """Runs the trial of large values on a cluster without faults (participants/value_limit.py)."""
     display.detail(lambda: "trying large values")
-    calm = replace(
-        test, faults=(), script=None, schedule=None, crashed_start=False, jitter=False, reached=None
+    return _run_aside(
+        replace(test, faults=(), script=None, schedule=None, crashed_start=False, jitter=False, reached=None)
     )
-    recorded = _record_in_world(calm, None, None, None)
-    history = read_journal(recorded.journal)
-    problems = [op.value for op in history.select_observations(SHORT_VALUES)]
-    problems += [f"their trial ended with {each.strip().splitlines()[-1]}" for each in recorded.errors]
+
+
+def _with_value_limit(test: Test, trial: Result) -> Test:
+    """Returns the test with the limit that its trial has found, or with 0 if no size has passed.
+
+    Raises NodeProblem if a node has exited in the trial, and sunder cannot tell whether that was a crash.
+    """
+    outcome = read_outcome(trial.history)
+    exited = {
+        f"node:{each.node}"
+        for each in list_exits(trial.history)
+        if each.at_ns >= 0 and not (each.cause or each.child)
+    }
+    for each in trial.obligations:
+        if each.name in exited and each.status is Status.OPEN:
+            raise NodeProblem(
+                f"In the trial of large values, {each.text}. To skip the trial, declare `tolerance: {{value_bytes_max: BYTES}}`."
+            )
+    errors = (f"their trial ended with {each.strip().splitlines()[-1]}" for each in trial.recorded.errors)
     return replace(
         test,
-        tried_bytes_max=read_value_limit(history) or 0,
-        trial_problem=next(iter(problems), ""),
-        trial_saw_damage=bool(describe_damaged_value(history)),
+        tried_bytes_max=outcome.bytes_max,
+        trial_problem=outcome.problem or next(errors, ""),
+        trial_saw_damage=outcome.is_damage,
     )
 
 
@@ -184,7 +224,9 @@ def record(
     is_private = masking.has_secrets() and not test.world.simulated
     with open_private_folder(folder) if folder and is_private else nullcontext(folder) as for_world:
         cluster = RunningCluster.open(replace(test), for_world)
-        return open_session(cluster, folder, progress, judge=live, mask=masking.mask).record(run_rounds)
+        return open_session(cluster, folder, progress, judge=live, mask=masking.mask).record(
+            choose_work(test)
+        )
 
 
 def _record_in_world(

@@ -1,4 +1,8 @@
-"""The steps of `sunder try`: starts a database, and tries every workload that its client supports."""
+"""The steps of `sunder try`: starts a database, and tries every workload that its client supports.
+
+They are the work of a run with the setting `trial`. So the checkers judge the exits and the logs of its nodes, and a
+replay takes the same steps.
+"""
 
 import asyncio
 import re
@@ -14,21 +18,23 @@ from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.direct import DirectClient
+from sunder.harness.core.cluster.formation import FIRST_READ_S
 from sunder.harness.core.interpreter import OwnClient, Worker
 from sunder.harness.core.replicas.control import try_replica_reads
+from sunder.harness.core.session import Session
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Timing
-from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Tell
-from sunder.harness.core.text_trial import TEXT, DamagedText, find_text_problem, needs_text_trial
+from sunder.harness.core.spec.progress import Progress, Step
+from sunder.harness.core.text_trial import TEXT, DamagedText, FatalText, find_text_problem, needs_text_trial
 from sunder.history import journal
 from sunder.history.alarms import CONTROL
 from sunder.history.generator import draws, sequence
-from sunder.history.op import Header
+from sunder.history.history import History
+from sunder.history.op import NEMESIS, Header, Op
 from sunder.history.recorder import Recorder
-from sunder.nemeses.fault import Kill, Restart
+from sunder.nemeses.fault import Action, Disruption, Evidence, Kill, Restart, tag_of
 from sunder.timeline.formation import Formed
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options, Workload
@@ -39,38 +45,49 @@ OPERATIONS = 40
 """The number of operations of each workload."""
 
 
-def try_test(test: Test, tell: Tell) -> list[str]:
-    """Takes the steps of `try_database` wherever the test's world runs its clients."""
+TRIED = "tried-workloads"
+"""The name of the observation with the workloads that a trial has tried, and not left out."""
 
-    def try_here() -> list[str]:
-        cluster = RunningCluster.open(test)
-        return cluster.world.run(try_database(cluster, tell))
-
-    return test.world.try_database(test, tell, try_here)
+Tell = Callable[[bool, str], None]
+"""Receives whether a step has passed, and what it found."""
 
 
-async def try_database(cluster: RunningCluster, tell: Tell) -> list[str]:
-    """Tests the database step by step. Returns the workloads that it has tried, and not left out.
+def list_tried(history: History) -> list[str]:
+    """Returns the workloads that the trial with this history has tried, and not left out."""
+    return [name for each in history.select_observations(TRIED) for name in each.value]
+
+
+async def try_database(session: Session) -> None:
+    """Tests the database step by step, and reports each step as progress.
 
     If a step fails, shows the last log lines of the nodes, and ends with what is wrong.
     """
-    problems = list[str]()
+    problems, tried, began = list[str](), list[str](), time.monotonic()
+
+    def tell(has_passed: bool, text: str) -> None:
+        if has_passed:
+            _report(session, Step("ok", text))
+        else:
+            problems.append(text)
+
     try:
-        tried = await _try_steps(cluster, lambda ok, text: tell(ok, text) if ok else problems.append(text))
-        if problems or not tried:
-            await _show_logs(cluster)
-        return tried
-    except (UsageError, NodeProblem):
-        await _show_logs(cluster)
-        raise
+        async with session.running_nodes():
+            tried = await _try_steps(session, tell, began)
+            session.recorder.observe(TRIED, tried)
     finally:
+        if problems or not tried:
+            _show_logs(session.cluster)
         for text in problems:
-            tell(False, text)
+            _report(session, Step("wrong", text))
 
 
-async def _show_logs(cluster: RunningCluster) -> None:
+def _report(session: Session, step: Step) -> None:
+    if session.progress is not None:
+        session.progress(Progress(phase="trial", seconds=0, total_seconds=0, step=step))
+
+
+def _show_logs(cluster: RunningCluster) -> None:
     with suppress(NodeProblem, OSError, KeyError):  # the nodes may not exist yet
-        await cluster.world.copy_logs()
         for node in cluster.world.nodes:
             lines = [each for each in cluster.world.output(node).text.splitlines() if CONTROL not in each]
             # Show lines that differ only in their numbers once, so that a repeated message does not push out its cause.
@@ -78,11 +95,13 @@ async def _show_logs(cluster: RunningCluster) -> None:
                 screen.note(f"{node} | {line[:300]}")
 
 
-async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
-    world, system, began = cluster.world, cluster.database, time.monotonic()
-    await world.start()
-    unread = "all nodes accept connections, but sunder has waited in vain for a read"
-    _ok(tell, unread if cluster.formation.was_unread else "all nodes are ready", began)
+async def _try_steps(session: Session, tell: Tell, began: float) -> list[str]:
+    cluster, world, system = session.cluster, session.world, session.database
+    if cluster.formation.was_unread:
+        unread = f"all nodes accept connections, but none has answered a read within {FIRST_READ_S:g} s"
+        _report(session, Step("note", f"{unread}; the next steps show whether they serve clients"))
+    else:
+        _ok(tell, "all nodes are ready", began)
     if not _has_formed(tell, cluster.formation.first, began):
         return []
     if world.nodes[1:] and not (cluster.formation.first and cluster.formation.first.saw):
@@ -101,25 +120,28 @@ async def _try_steps(cluster: RunningCluster, tell: Tell) -> list[str]:
     if not cluster.test.families:
         tell(True, "no node was killed, because your faults end no process")
     elif others := tuple(each for each in world.nodes if each != node):
-        passed.append(await _try_restart(cluster, tell, others))
+        passed.append(await _try_restart(session, tell, others))
     if not (with_text and all(passed)):
         return tried
     # Text comes last, because it may crash a server that expects numbers.
-    return [*tried, *await _try_with_text(cluster, tell, node, with_text)]
+    return [*tried, *await _try_with_text(session, tell, node, with_text)]
 
 
-async def _try_with_text(cluster: RunningCluster, tell: Tell, node: str, names: list[str]) -> list[str]:
+async def _try_with_text(session: Session, tell: Tell, node: str, names: list[str]) -> list[str]:
     """Returns the workloads, unless the store cannot take their text. One that damages it must be tested with them."""
+    remedy = "if values must be smaller, declare their limit, as in `tolerance: {value_bytes_max: 1000}`"
     try:
-        if problem := await find_text_problem(cluster, node):
+        if problem := await find_text_problem(session, node):
             tell(True, f"{' and '.join(names)} left out: {problem}")
             return []
+    except FatalText as problem:
+        tell(False, f"{' and '.join(names)} store text, but {problem}; {remedy}")
+        return []
     except DamagedText as damage:
-        remedy = "if values must be smaller, declare their limit, as in `tolerance: {value_bytes_max: 1000}`"
         tell(False, f"a value of {len(TEXT):,} bytes was acknowledged, but {damage}; {remedy}")
         return names
     for name in names:
-        await _try_workload(cluster, tell, node, name)
+        await _try_workload(session.cluster, tell, node, name)
     return names
 
 
@@ -171,15 +193,24 @@ async def _try_replicas(cluster: RunningCluster, tell: Tell, writer: str) -> boo
     return True
 
 
-async def _try_restart(cluster: RunningCluster, tell: Tell, nodes: tuple[str, ...]) -> bool:
+async def _try_restart(session: Session, tell: Tell, nodes: tuple[str, ...]) -> bool:
     for what, fault in (("killed", Kill(nodes)), ("serve again", Restart(nodes))):
         began = time.monotonic()
-        evidence = await cluster.world.inject(fault)
+        evidence = await inject(session, fault)
         if not evidence.verified:
             tell(False, f"expected: {', '.join(nodes)} {what}; found: {evidence.after}")
             return False
         _ok(tell, f"{', '.join(nodes)} {what}", began)
-    return await _forms_again(tell, cluster, time.monotonic())
+    return await _forms_again(tell, session.cluster, time.monotonic())
+
+
+async def inject(session: Session, fault: Action) -> Evidence:
+    """Injects a fault, and records it, because it may excuse what the nodes log."""
+    meta = {"family": fault.family} | ({} if isinstance(fault, Disruption) else {"heal": True})
+    invocation = session.recorder.invoke(Op(NEMESIS, "invoke", tag_of(fault), None, fault, meta=meta))
+    evidence = await session.world.inject(fault)
+    session.recorder.complete(invocation.complete_as("ok", evidence))
+    return evidence
 
 
 def _advise_on_roles(cluster: RunningCluster) -> str:

@@ -1,15 +1,18 @@
 """Finds out whether a store with siblings can hold the text that the workloads `cart` and `set` write.
 
-A client or a server that was written for `register` may know only numbers. Text then fails, comes back changed, or
-crashes a node, and none of that is a bug. So these workloads run unasked only if a short set comes back intact, and a
-large one is accepted. A store that knows text, acknowledges the large set and then returns something else has a bug.
+A client or a server that was written for `register` may know only numbers. Text then fails or comes back changed, and
+that is no bug. So these workloads run unasked only if a short set comes back intact, and a large one is accepted.
+A store that knows text, acknowledges the large set and then returns something else has a bug. So has one
+whose node crashes or hangs.
 """
 
 import asyncio
 from contextlib import closing
 
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.refusal import confirm_refusal
 from sunder.harness.core.replicas.reader import ReplicaReader
+from sunder.harness.core.session import Session
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.parts import Timing, Tolerance
@@ -32,18 +35,22 @@ class DamagedText(Exception):
     """The store has acknowledged a text, but shows another value or none."""
 
 
+class FatalText(Exception):
+    """A node has exited or stopped serving after it got a text."""
+
+
 def needs_text_trial(database: declaration.Declared, workload: str) -> bool:
     """Whether this workload may run only if `find_text_problem` finds nothing."""
     is_optional = workload in declaration.list_optional_workloads(database)
     return is_optional and workload in declaration.SIBLING_WORKLOADS
 
 
-async def find_text_problem(cluster: RunningCluster, writer: str) -> str:
+async def find_text_problem(session: Session, writer: str) -> str:
     """Writes text through a node. Returns why the store cannot take it, or "" if clients and replicas come to show it.
 
-    Raises DamagedText if the store keeps a short text, but damages a large one. The cluster may be broken afterwards.
+    Raises DamagedText if the store keeps a short text, but damages a large one. Raises FatalText.
     """
-    world, database = cluster.test.world, cluster.database
+    cluster, world, database = session.cluster, session.test.world, session.database
     limit, needed = Tolerance.of(database).value_bytes_max, f"they store JSON of up to {len(TEXT):,} bytes"
     if limit is not None and limit < len(TEXT):
         return f"{needed}, but `value_bytes_max` is {limit}"
@@ -56,7 +63,10 @@ async def find_text_problem(cluster: RunningCluster, writer: str) -> str:
             if isinstance(error, DamagedText) and text is TEXT:
                 raise
             problem = str(error)[:ERROR_CHARACTERS_MAX] or type(error).__name__
-            return f"{needed}, and a trial with {len(text):,} bytes failed ({problem})"
+            problem = f"a trial with {len(text):,} bytes failed ({problem})"
+            if not await confirm_refusal(session, problem):
+                raise FatalText(f"{problem}, and not all nodes have survived it") from None
+            return f"{needed}, and {problem}"
     return ""
 
 

@@ -52,7 +52,6 @@ class Answer(msgspec.Struct, frozen=True, kw_only=True):
     """Has the field that the controller's job asks for, or the message of a UsageError or a MachineProblem."""
 
     recorded: Recorded | None = None
-    workloads: list[str] = []
     diagnosis: Diagnosis | None = None
     mistake: str = ""
     problem: str = ""

@@ -2,25 +2,34 @@
 
 import os
 import shlex
+import sys
 from typing import Any
 
 import click
 
+from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import projects
+from sunder.harness.cli import console
 from sunder.harness.cli.options import count_option
 from sunder.harness.cli.settings_options import WithSettings
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
+from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import configuration, loading, plugins
-from sunder.harness.config.build import build_test
+from sunder.harness.config.build import build_test, make_trial
 from sunder.harness.config.project.database import NODES
 from sunder.harness.config.project.place import FILE
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.config.settings import Settings
-from sunder.harness.core.smoke_test import try_test
+from sunder.harness.core import execution
+from sunder.harness.core.smoke_test import list_tried
 from sunder.harness.core.spec import declaration, secrets
+from sunder.harness.core.spec.progress import Progress, Step
 from sunder.harness.core.spec.world import World
+from sunder.harness.judging.verdicts import harness_error
+from sunder.harness.results import next_steps
+from sunder.harness.results.recording import Recording
 from sunder.history.plural import count
 
 CRASHES = {"kill", "stop", "power", "failpoint", "all"}
@@ -66,18 +75,28 @@ def try_(file: str | None, **flags: Any) -> int:
     settings = configuration.resolve(
         flags | fixed, {name: each for name, each in os.environ.items() if name in variables}
     )
-    secrets.add_secrets(test := build_test(settings))
+    secrets.add_secrets(test := build_test(trial := make_trial(settings)))
     if chosen := test.world.describe_nodes(test.database):
         screen.prose(chosen)
 
-    results = list[bool]()
+    steps = list[Step]()
 
-    def tell(has_passed: bool, text: str) -> None:
-        results.append(has_passed)
-        print_step(has_passed, text)
+    def tell(progress: Progress) -> None:
+        if progress.step:
+            steps.append(progress.step)
+            print_step(progress.step)
 
-    system, working = test.database, try_test(test, tell)
-    if not (working and all(results)):
+    result = execution.run(test, progress=tell)
+    if result.verdict is Valid.INVALID:
+        folder = (recording := Recording.begin(trial)).folder
+        last = {"run": str(shorten_path(folder)), "replay": next_steps.make_command("replay", folder, trial)}
+        console.print_result(recording.save_all(result), last, verbose=False)
+        recording.note_problems()
+        return exits.INVALID
+    if result.recorded.errors:
+        return _show_error(result.recorded.errors[0])
+    system, working = test.database, list_tried(result.history)
+    if not working or any(each.status == "wrong" for each in steps):
         return exits.INVALID
     size = (
         ["--nodes", str(settings.nodes)]
@@ -106,8 +125,17 @@ def try_(file: str | None, **flags: Any) -> int:
     return exits.VALID
 
 
-def print_step(has_passed: bool, text: str) -> None:
-    if has_passed:
-        screen.out(f"{screen.paint('ok', 'green')}     {text}")
+def _show_error(error: str) -> int:
+    """Prints the error that has ended the steps. One line says what to do, and several lines are a traceback."""
+    if "\n" in error.strip():
+        screen.lines(error.rstrip(), sys.stderr)
+    screen.note(f"sunder: {harness_error(error).reason}")
+    return exits.HARNESS_ERROR
+
+
+def print_step(step: Step) -> None:
+    if step.status == "ok":
+        screen.out(f"{screen.paint('ok', 'green')}     {step.text}")
     else:
-        screen.prose(f"{screen.paint('wrong', 'red')}  {text}")
+        color = "red" if step.status == "wrong" else "yellow"
+        screen.prose(f"{screen.paint(step.status.ljust(5), color)}  {step.text}")

@@ -1,12 +1,12 @@
 """Finds out how large a value the database and its client can take, unless the user has declared it.
 
-The *trial* writes values of growing size. It runs on a separate cluster, which is then thrown away (execution.py). So
-it does no harm if an oversized value kills a server, or blocks its log. It uses the operations of the workload, and no
-checker judges them.
+The *trial* writes values of growing size, with the operations of the workload. It runs on a separate cluster
+(execution.py). If a node crashes, hangs or raises an alarm there, the trial's history is that of the run, and is invalid.
+It has no limit, so its replay repeats the trial.
 
-The limit is reached when a write is refused or a node crashes. A value that was acknowledged, and then comes back cut or
-changed, makes the run invalid, whether the client or the database has damaged it. If its bytes have changed, the run
-also uses values of that size, so that its checkers can show the corruption with operations.
+The limit is reached when a living node refuses a write. A value that was acknowledged, and then comes back cut or changed,
+makes the run invalid, whether the client or the database has damaged it. If its bytes have changed, the run also uses
+values of that size, so that its checkers can show the corruption with operations.
 """
 
 from collections.abc import Iterator
@@ -15,14 +15,19 @@ from functools import partial
 from itertools import count
 from typing import Any, cast
 
+import msgspec
+
 from sunder.harness.core.cluster.controls import OWN_READ_S, POLL_S, list_signals
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.refusal import confirm_refusal
 from sunder.harness.core.session import Session
 from sunder.history.concerns import CONCERN, build_damage_concern
 from sunder.history.generator import SECOND, Ask
+from sunder.history.history import History
 from sunder.history.op import SHORT_VALUES, Op
 from sunder.nemeses.schedule import VALUE_LIMIT
+from sunder.timeline.observations import read_observations
 from sunder.workloads import large_values
 from sunder.workloads.canaries import FIRST
 from sunder.workloads.several import parts_of
@@ -35,10 +40,27 @@ MARGIN = 3
 """A run's values are smaller by this factor than the largest size that has passed, because a request may carry two values and a key."""
 
 
+SIZE_TRIAL = "size-trial"
+"""The name of the observation with an `Outcome`."""
+
+
+class Outcome(msgspec.Struct, frozen=True):
+    """What the trial has found so far."""
+
+    bytes_max: int = 0
+    problem: str = ""
+    is_damage: bool = False
+
+
+def read_outcome(history: History) -> Outcome:
+    """Returns what the trial with this history has found."""
+    return next((each for _, each in reversed([*read_observations(history, SIZE_TRIAL, Outcome)])), Outcome())
+
+
 class ValueLimit(Participant):
     """Records the size limit of a run with large values.
 
-    If the limit is not known yet, this run is the trial: it records the limit for each size that passes, and then ends.
+    If the limit is not known yet, this run is the trial: it records an outcome for each size, and then ends.
     """
 
     @classmethod
@@ -46,32 +68,35 @@ class ValueLimit(Participant):
         return session.test.large_values
 
     async def set_up(self) -> None:
-        session, test = self.session, self.session.test
-        if not test.lacks_value_limit:
-            session.recorder.observe(VALUE_LIMIT, test.value_bytes_max)
-            tried = test.schedule if test.schedule and test.tried_bytes_max is None else test
-            if tried.trial_problem or not test.value_bytes_max:
-                problem = tried.trial_problem or "no size has passed their trial"
-                self._record_problem(problem, is_damage=test.trial_saw_damage)
+        recorder, test = self.session.recorder, self.session.test
+        if test.lacks_value_limit:
+            self.session.stopping.set()
+            await self._try_sizes()
             return
-        session.stopping.set()
-        parts = [each for each in parts_of(test.workload) if large_values.suits(each, session.cluster.client)]
+        recorder.observe(VALUE_LIMIT, test.value_bytes_max)
+        tried = test.schedule if test.schedule and test.tried_bytes_max is None else test
+        if tried.trial_problem or not test.value_bytes_max:
+            problem = tried.trial_problem or "no size has passed their trial"
+            if test.trial_saw_damage:
+                recorder.observe(CONCERN, build_damage_concern(problem))
+            recorder.observe(SHORT_VALUES, problem)
+
+    async def _try_sizes(self) -> None:
+        session, bytes_max = self.session, 0
+        parts = [
+            each for each in parts_of(session.workload) if large_values.suits(each, session.cluster.client)
+        ]
         for size in SIZES:
             for part in parts:
                 trial = _Trial(session, part, size)
                 if problem := await trial.find_problem():
-                    if trial.damage.startswith(large_values.CHANGED):
-                        session.recorder.observe(VALUE_LIMIT, size)
-                    self._record_problem(
-                        f"a trial with {size:,} bytes failed: {problem}", is_damage=bool(trial.damage)
-                    )
+                    problem = f"a trial with {size:,} bytes failed: {problem}"
+                    bytes_max = size if trial.damage.startswith(large_values.CHANGED) else bytes_max
+                    session.recorder.observe(SIZE_TRIAL, Outcome(bytes_max, problem, bool(trial.damage)))
+                    await confirm_refusal(session, problem)
                     return
-            session.recorder.observe(VALUE_LIMIT, size // MARGIN)
-
-    def _record_problem(self, problem: str, *, is_damage: bool) -> None:
-        if is_damage:
-            self.session.recorder.observe(CONCERN, build_damage_concern(problem))
-        self.session.recorder.observe(SHORT_VALUES, problem)
+            bytes_max = size // MARGIN
+            session.recorder.observe(SIZE_TRIAL, Outcome(bytes_max))
 
 
 class _Trial:

@@ -125,6 +125,9 @@ class Parameters:
     preload_mb: int = declare_rare(
         0, "amount of data to write to the database before the test, such as 2GB", high=1_000_000
     )
+    trial: bool = declare_rare(
+        False, "take the steps of `sunder try` instead of a test; repeats a crash that they have caused"
+    )
 
     # Hardships. Many databases fail under one of them, which must not end all runs.
 

@@ -1,8 +1,17 @@
 """What a run reports while it runs."""
 
+from typing import Literal
+
 import msgspec
 
 from sunder.history import plural
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A step of `sunder try`, and what it has found."""
+
+    status: Literal["ok", "note", "wrong"]
+    text: str
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -20,6 +29,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     """In a run that is judged while it lasts, the first anomaly so far."""
     alarm: str = ""
     """An alarm in a log. Nothing has judged it yet."""
+    step: Step | None = None
+    """In a trial, the step that has just ended."""
 
     def __str__(self) -> str:
         """

@@ -29,9 +29,6 @@ if TYPE_CHECKING:
     from sunder.harness.core.spec.database import Database
     from sunder.harness.core.spec.test import Test
 
-Tell = Callable[[bool, str], None]
-"""Receives whether a step of `sunder try` has passed, and what it found."""
-
 
 class Pacing(NamedTuple):
     """How a run deals with the time that the world itself needs. The defaults suit machines with real clocks."""
@@ -228,10 +225,6 @@ class World:
     def abridge(self, test: Test, checker: str) -> Test:
         """Returns a faster test for shrinking, which shows the same anomalies of this checker, or else `test` itself."""
         return replace(test, lean=True) if test.schedule and not test.schedule.end else test
-
-    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
-        """Takes the steps of `sunder try`, and returns the workloads that it has tried. `here` does that in this process."""
-        return here()
 
     @classmethod
     def why_unavailable(cls) -> str:

@@ -17,7 +17,7 @@ from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.parts import Deployment, Timing
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Check, Diagnosis, Tell
+from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.resource_limits import free_bytes
@@ -231,15 +231,6 @@ class Docker(ContainerWorld):
         from sunder.harness.worlds.containers.controller import outside
 
         return outside.record(test, folder, progress)
-
-    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
-        from sunder.harness.worlds.containers.route import find_obstacle
-
-        if not find_obstacle():
-            return here()
-        from sunder.harness.worlds.containers.controller import outside
-
-        return outside.try_database(test, tell)
 
     def diagnose(self) -> Diagnosis:
         from sunder.harness.worlds.containers.provider import examine_containers

@@ -30,9 +30,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
     paths: list[str]
     """The controller's working directory, and its `sys.path`."""
     has_judge: bool = False
-    only_tries: bool = False
-    """Whether to take the steps of `sunder try` instead of a run."""
 
 
-Event = Progress | tuple[bool, str] | Question
-"""A line that the controller tells: the progress of a run, a step of `sunder try`, or a question for the live judge."""
+Event = Progress | Question
+"""A line that the controller tells: the progress of a run, or a question for the live judge."""

@@ -21,7 +21,6 @@ from sunder.harness.core.private_folder import copy_masked
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Tell
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import DISK_FULL, Findings, LiveJudge
 from sunder.harness.judging.result import Recorded
@@ -125,20 +124,6 @@ def record(
     )
 
 
-def try_database(world: ContainerWorld, test: Test, tell: Tell) -> list[str]:
-    """Does what `World.try_database` does."""
-    with scratch.folder("lockstep") as exchange, Layers() as layers:
-        answer, *_ = _ask(
-            world,
-            test,
-            layers,
-            exchange,
-            lambda step: isinstance(step, tuple) and tell(*step),
-            only_tries=True,
-        )
-    return answer.workloads
-
-
 def _ask(
     world: ContainerWorld,
     test: Test,
@@ -146,7 +131,6 @@ def _ask(
     exchange: Path,
     hear: Callable[[Event], object],
     *,
-    only_tries: bool = False,
     has_judge: bool = False,
     hook: InspectionHook | None = None,
 ) -> tuple[Answer, End, Job]:
@@ -164,7 +148,6 @@ def _ask(
         folder=os.getcwd(),
         paths=[each for each in map(os.path.abspath, sys.path) if os.path.exists(each)],
         hellos=list_hellos(),
-        only_tries=only_tries,
         has_judge=has_judge,
     )
     (shared := exchange / "shared").mkdir()

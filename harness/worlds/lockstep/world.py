@@ -12,7 +12,7 @@ from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Diagnosis, Pacing, Tell
+from sunder.harness.core.spec.world import Diagnosis, Pacing
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers.world import ContainerWorld, Docker
@@ -85,11 +85,6 @@ class Lockstep(ContainerWorld):
 
     def find_hook(self) -> InspectionHook | None:
         return None
-
-    def try_database(self, test: Test, tell: Tell, here: Callable[[], list[str]]) -> list[str]:
-        from sunder.harness.worlds.lockstep import outside
-
-        return outside.try_database(self, test, tell)
 
     @classmethod
     def pace(cls, schedule: Schedule, history: History | None) -> Schedule:

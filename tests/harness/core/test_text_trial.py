@@ -10,7 +10,10 @@ from gossip_store import GossipStore, WithSiblings
 import sunder
 from sunder.harness.campaign import text_workloads, unaimed
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.core.smoke_test import try_test
+from sunder.harness.core import execution
+from sunder.harness.core.cluster import formation
+from sunder.harness.core.smoke_test import list_tried
+from sunder.harness.core.spec.progress import Progress
 from sunder.workloads import REGISTER
 
 
@@ -49,13 +52,22 @@ class NumericReplicas(WithSiblings):
 def make_test(client: type[sunder.Client], **members: Any) -> sunder.Test:
     usual = {"client": client, "keeps_siblings": True, "timing": sunder.Timing(formation_seconds=1)}
     kind: Any = type("Shop", (GossipStore,), usual | members)
-    return sunder.Test(database=kind(), world=sunder.Simulator(nodes=3), workload=REGISTER, faults=[])
+    return sunder.Test(
+        database=kind(), world=sunder.Simulator(nodes=3), workload=REGISTER, faults=[], trial=True
+    )
+
+
+def take_steps(test: sunder.Test) -> tuple[list[str], list[tuple[bool, str]]]:
+    """Returns the workloads, and each step with whether it has passed."""
+    told = list[Progress]()
+    result = execution.run(test, progress=told.append)
+    assert result.verdict == "unknown", result
+    return list_tried(result.history), [(p.step.status != "wrong", p.step.text) for p in told if p.step]
 
 
 def try_out(test: sunder.Test) -> tuple[list[str], str]:
     """Returns the workloads and the output. No step may fail."""
-    steps = list[tuple[bool, str]]()
-    tried = try_test(test, lambda has_passed, text: steps.append((has_passed, text)))
+    tried, steps = take_steps(test)
     assert all(has_passed for has_passed, _ in steps), steps
     return tried, "\n".join(text for _, text in steps)
 
@@ -86,10 +98,17 @@ def test_try_passes_without_cart_and_set_if_text_does_not_come_back(
 def test_try_fails_if_a_store_that_knows_text_damages_a_large_one(
     client: type[sunder.Client], shown: str
 ) -> None:
-    steps = list[tuple[bool, str]]()
-    try_test(make_test(client), lambda has_passed, text: steps.append((has_passed, text)))
+    _, steps = take_steps(make_test(client))
     [failure] = [text for has_passed, text in steps if not has_passed]
     assert "was acknowledged, but `read` on n1 returned" in failure and shown in failure
+
+
+def test_try_does_not_call_it_ok_that_no_read_was_answered(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(formation, "FIRST_READ_S", 0)
+    told = list[Progress]()
+    execution.run(make_test(Strict), progress=told.append)
+    first = next(each.step for each in told if each.step)
+    assert first.status == "note" and "none has answered a read" in first.text
 
 
 @pytest.mark.parametrize(

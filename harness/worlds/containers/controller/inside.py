@@ -14,14 +14,13 @@ import msgspec
 from sunder.harness.common import processes
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.core import execution
-from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.smoke_test import try_database
 from sunder.harness.core.spec import secrets
 from sunder.harness.core.spec.database import Database
+from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.controller import messages
-from sunder.harness.worlds.containers.controller.messages import Diagnose, Event, Record, Try
+from sunder.harness.worlds.containers.controller.messages import Diagnose, Record
 from sunder.harness.worlds.containers.provider import examine_containers
 from sunder.harness.worlds.containers.world import Docker
 from sunder.harness.worlds.packed_test import Answer, move_inside
@@ -45,7 +44,7 @@ def main(exchange: Path) -> None:
     events = os.dup(sys.stdout.fileno())
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
 
-    def tell(event: Event) -> None:
+    def tell(event: Progress) -> None:
         os.write(events, msgspec.json.encode(event) + b"\n")
 
     threading.Thread(target=_interrupt_at_end_of_input, daemon=True).start()
@@ -71,14 +70,10 @@ def _interrupt_at_end_of_input() -> None:
     os.kill(os.getpid(), signal.SIGINT)
 
 
-def _answer(job: messages.Job, tell: Callable[[Event], None]) -> Answer:
+def _answer(job: messages.Job, tell: Callable[[Progress], None]) -> Answer:
     match job:
         case Diagnose():
             return Answer(diagnosis=examine_containers())
-        case Try(nodes=nodes):
-            cluster = RunningCluster.open(_build_test(nodes))
-            steps = try_database(cluster, lambda has_passed, text: tell((has_passed, text)))
-            return Answer(workloads=cluster.world.run(steps))
         case Record(nodes=nodes):
             folder = None if job.folder is None else Path(job.folder)
             secrets.add_secrets(test := _build_test(nodes))

@@ -2,7 +2,6 @@
 
 import msgspec
 
-from sunder.harness.core.spec.progress import Progress
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.packed_test import PackedTest
 
@@ -25,17 +24,11 @@ class Record(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     folder: str | None
 
 
-class Try(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Asks for the steps of `sunder try`."""
-
-    nodes: Nodes
-
-
 class Diagnose(msgspec.Struct, frozen=True, tag=True):
     """Asks which faults work."""
 
 
-Job = Record | Try | Diagnose
+Job = Record | Diagnose
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,7 +36,3 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     owner: str
     """The `unique_id` of the process that asks."""
     environment: dict[str, str]
-
-
-Event = Progress | tuple[bool, str]
-"""A line of the controller's standard output: the progress of a run, or a step of `sunder try`."""

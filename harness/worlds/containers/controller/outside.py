@@ -21,11 +21,10 @@ from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
-from sunder.harness.core.spec.world import Diagnosis, Tell
+from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.containers.controller import messages
-from sunder.harness.worlds.containers.controller.messages import Event
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     LOCAL,
@@ -77,23 +76,10 @@ def record(test: Test, folder: Path | None, progress: Callable[[Progress], None]
         nodes=_describe_nodes(test), folder=None if folder is None else str(folder.resolve())
     )
 
-    def tell(event: Event) -> None:
-        if progress is not None and isinstance(event, Progress):
-            progress(event)
-
     shared = [*_list_files(test, job.nodes.project), *([folder] if folder else [])]
-    recorded = _ask(job, tell, test.database.name, shared).recorded
+    recorded = _ask(job, progress or (lambda _: None), test.database.name, shared).recorded
     assert recorded is not None
     return recorded
-
-
-def try_database(test: Test, tell: Tell) -> list[str]:
-    """Does what `World.try_database` does. Raises UsageError or NodeProblem."""
-    job = messages.Try(nodes=_describe_nodes(test))
-    shared = _list_files(test, job.nodes.project)
-    return _ask(
-        job, lambda step: isinstance(step, tuple) and tell(*step), test.database.name, shared
-    ).workloads
 
 
 def diagnose() -> Diagnosis:
@@ -132,7 +118,9 @@ def _list_files(test: Test, project: compose.Project) -> Iterator[Path]:
         yield from [Path(each["file"])] if "file" in each else []
 
 
-def _ask(job: messages.Job, tell: Callable[[Event], object], system: str, shared: Iterable[Path]) -> Answer:
+def _ask(
+    job: messages.Job, tell: Callable[[Progress], object], system: str, shared: Iterable[Path]
+) -> Answer:
     needs_compose = not isinstance(job, messages.Diagnose) and bool(job.nodes.project.services)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(OF_THIS_MACHINE)}
     request = messages.Request(job=job, owner=processes.unique_id(), environment=environment)
@@ -172,7 +160,7 @@ def _choose_mounts(paths: Iterable[Path]) -> list[Path]:
 
 
 def _run_container(
-    client: Engine, tag: str, exchange: Path, mounts: list[Path], tell: Callable[[Event], object]
+    client: Engine, tag: str, exchange: Path, mounts: list[Path], tell: Callable[[Progress], object]
 ) -> None:
     """Runs the controller until it exits. After Ctrl-C, waits until it has cleaned up."""
     try:
@@ -236,7 +224,7 @@ def _start_container(
     return container, connection
 
 
-def _follow(stream: IO[bytes], tell: Callable[[Event], object]) -> None:
+def _follow(stream: IO[bytes], tell: Callable[[Progress], object]) -> None:
     """Passes on the controller's events and messages until it exits."""
     rest = b""
     for number, content in read_frames(stream):
@@ -250,4 +238,4 @@ def _follow(stream: IO[bytes], tell: Callable[[Event], object]) -> None:
                     f"The engine does not see {line.decode(errors='replace')}: share its folder with the engine, as "
                     "`sunder docs macos` describes."
                 )
-            tell(msgspec.json.decode(line, type=Event))
+            tell(msgspec.json.decode(line, type=Progress))

@@ -15,9 +15,9 @@ RUN = (
     "--recovery-time 2s --faults faults.yaml"
 )
 
-CHANGES = {  # it also dies of a value beyond its limit
+CHANGES = {  # it also refuses a value beyond its limit
     "if line.endswith(": "if len(line) < 2048 and line.endswith(",
-    "            if value:\n": "            if len(str(value)) > 20_000:\n                os._exit(4)\n            if value:\n",
+    "            if value:\n": "            if len(str(value)) > 20_000:\n                raise ValueError\n            if value:\n",
 }
 
 
