@@ -35,6 +35,7 @@ from sunder.history.limits import printable, short
 from sunder.history.op import Header
 from sunder.history.stored import Stored, with_rare_gc
 from sunder.history.stream import find_windowed_header
+from sunder.timeline.foreign_faults import list_foreign_faults
 
 SUNDER = "sunder"
 """The name of sunder's own format."""
@@ -410,4 +411,23 @@ def _check(found: Reading, checkers: Sequence[str], around: Around, waived: Sequ
         decision = msgspec.structs.replace(
             decision, checks=(msgspec.structs.replace(first, not_judged=said), *rest)
         )
+    if found.format != SUNDER and (remark := _describe_unhealed_partition(decision, history)):
+        decision = msgspec.structs.replace(decision, message=f"{decision.message.rstrip('.')}. {remark}")
     return build_result(decision, found.history, reading=found)
+
+
+def _describe_unhealed_partition(decision: Decision, history: History) -> str:
+    """Returns a remark if the verdict is about lost data, but a partition still stood at the read that missed it."""
+    worst = next((each.anomalies[0] for each in decision.checks if each.fails and each.anomalies), None)
+    if worst is None or not (worst.is_loss and worst.proof):
+        return ""
+    read = max(history.at(worst.proof), key=lambda op: op.index)
+    for fault in list_foreign_faults(history):
+        is_healed = fault.ended and fault.ended[-1].index < read.index
+        if fault.family == "partition" and fault.begun[0].index < read.end and not is_healed:
+            when = f"not healed before event {read.index}" if fault.ended else "never healed"
+            return (
+                f"The partition that began at event {fault.begun[0].index} was {when}, so the data may only have been "
+                "out of reach: heal all faults before the final reads"
+            )
+    return ""

@@ -1,6 +1,5 @@
 """Finds the faults of a run: when each one began and ended, which nodes it hit, and whether it had an effect."""
 
-import re
 from collections.abc import Mapping, Sequence
 from itertools import chain, zip_longest
 from typing import Any
@@ -11,7 +10,7 @@ from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect
 from sunder.harness.common.wording import cut, duration, integer, plain, seconds
 from sunder.harness.explain.run.fault_text import describe_fault, format_signed, read_fault
 from sunder.history.history import NEVER, History, Operation
-from sunder.history.op import NEMESIS, Op
+from sunder.history.op import NEMESIS
 from sunder.history.values import as_mapping
 from sunder.nemeses.fault import (
     FAMILY,
@@ -22,6 +21,7 @@ from sunder.nemeses.fault import (
     is_instant,
 )
 from sunder.timeline.episodes import timeline_of
+from sunder.timeline.foreign_faults import ForeignFault, list_foreign_faults
 from sunder.timeline.heals import links_still_cut
 from sunder.timeline.steps import find_injection
 
@@ -40,24 +40,6 @@ FAMILIES = (
 """The fault families, in the order in which charts show them. Unknown faults belong to `other`."""
 
 LABEL_MAX = 60
-
-_FAMILY_WORDS = {
-    "partition": r"partition|isolat|split|bridge|halves|majorit|cut off|grudge|^heal$",
-    "pause": r"pause|resume|hammer|sigstop|freeze",
-    "kill": r"kill|crash|restart|reboot|terminate",
-    "clock": r"clock|skew|bump|strobe|drift|time",
-    "network": r"packet|slow|flaky|latency|delay|loss|network|net\b",
-    "disk": r"disk|file|corrupt|bitflip|truncate|fsync|wipe",
-    "membership": r"member|join|leave|grow|shrink|(add|remove)-node",
-}
-"""The words that other tools use for each fault family, in names and values."""
-
-_ENDS = re.compile(
-    r"(stop|end|heal|reset|resume|restart|recover|restore|mend|repair|unpause|fast|reconnect)\b"
-)
-_BEGINS = re.compile(r"(start|begin|inject)\b-?")
-_HARMLESS = re.compile(r"(check|read|log|phase|snapshot|noop|info)\b")
-"""Matches names of operations that inject no fault, such as `check` and `log`."""
 
 
 class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,75 +111,29 @@ def rank_faults(
 def read_faults(history: History, operations: Sequence[Operation]) -> list[FaultSpan]:
     """Returns all faults, in the order in which they were requested."""
     if history.header.world == "foreign":
-        return _of_another_tool(
-            [e for e in history.harness_events if e.process == NEMESIS and e.type == "info"]
-        )
+        return [*map(_of_another_tool, list_foreign_faults(history))]
     faults = [o for o in operations if o.process == NEMESIS]
     doubts = faults_without_effect(history) if faults else {}
     harmless = {tag for tag, fault in FAULTS.items() if not issubclass(fault, Disruption)}
     return [_span(history, o, doubts) for o in faults if o.f not in harmless]
 
 
-def _of_another_tool(events: Sequence[Op]) -> list[FaultSpan]:
-    """Finds the faults among the nemesis operations that another tool recorded.
-
-    Jepsen records each operation as two events with the same name. Names differ from test to test, so this function
-    recognises the usual words, such as `start-partition` and `stop-partition`.
-    """
-    steps: list[list[Op]] = []
-    for event in events:
-        if steps and steps[-1][0].f == event.f and len(steps[-1]) == 1:
-            steps[-1].append(event)
-        else:
-            steps.append([event])
-    found: list[FaultSpan] = []
-    for step in steps:
-        first, last, lines = step[0], step[-1], tuple(e.index for e in step)
-        if _HARMLESS.match(first.f):
-            continue
-        family = _family_of([first.f, *(str(e.value).lower() for e in step)])
-        ended = [i for i, fault in enumerate(found) if fault.end == NEVER and _ends(first.f, family, fault)]
-        for i in ended:
-            foreign = (*found[i].foreign, *lines)
-            found[i] = msgspec.structs.replace(found[i], end=last.index, healed_ns=last.time, foreign=foreign)
-        if ended or (first.f != "stop" and _ENDS.match(first.f)):
-            continue
-        name = _BEGINS.sub("", first.f) or ("fault" if family == "other" else family)
-        target = "" if first.value is None else f" {plain(first.value, LABEL_MAX)}"
-        span = FaultSpan(
-            family=family,
-            fault=first.f,
-            label=cut(f"{name}{target}", LABEL_MAX),
-            start=first.index,
-            end=NEVER,
-            requested_ns=first.time,
-            start_ns=last.time,
-            healed_ns=None,
-            after=None if last is first else {"reported": last.value},
-            doubt="recorded by another tool, without probes",
-            foreign=lines,
-        )
-        found.append(span)
-    return found
-
-
-def _family_of(texts: Sequence[str]) -> str:
-    """Returns the fault family of the first text that names one."""
-    found = (family for text in texts for family, words in _FAMILY_WORDS.items() if re.search(words, text))
-    return next(found, "other")
-
-
-def _ends(f: str, family: str, fault: FaultSpan) -> bool:
-    """Returns whether the operation `f` ended a fault.
-
-    Usually, `start` begins a fault and `stop` ends it. But if a fault stopped the database, `start` restarts the
-    database and ends the fault.
-    """
-    if f == "start":
-        return fault.fault in ("kill", "stop")
-    if f == "stop":
-        return fault.fault == "start"
-    return _ENDS.match(f) is not None and (_family_of([f]) == "other" or family == fault.family)
+def _of_another_tool(fault: ForeignFault) -> FaultSpan:
+    first, last = fault.begun[0], fault.begun[-1]
+    target = "" if first.value is None else f" {plain(first.value, LABEL_MAX)}"
+    return FaultSpan(
+        family=fault.family,
+        fault=fault.f,
+        label=cut(f"{fault.name}{target}", LABEL_MAX),
+        start=first.index,
+        end=fault.ended[-1].index if fault.ended else NEVER,
+        requested_ns=first.time,
+        start_ns=last.time,
+        healed_ns=fault.ended[-1].time if fault.ended else None,
+        after=None if last is first else {"reported": last.value},
+        doubt="recorded by another tool, without probes",
+        foreign=tuple(e.index for e in (*fault.begun, *fault.ended)),
+    )
 
 
 def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> FaultSpan:

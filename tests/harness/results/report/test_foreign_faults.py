@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+import sunder
 from sunder.harness.cli.main import call
 from sunder.harness.explain.run import fault_spans
 from sunder.history.history import History
@@ -63,3 +64,22 @@ def test_faults_last_until_the_operation_that_ends_them(
     history = History(Header(world="foreign"), recorded)
     found = fault_spans.read_faults(history, history.harness_operations)
     assert [(f.family, f.start_ns, f.healed_ns) for f in found] == spans
+
+
+@pytest.mark.parametrize(("is_healed", "remark"), [(False, "was never healed"), (True, "")])
+def test_a_loss_names_the_partition_that_still_stood(is_healed: bool, remark: str) -> None:
+    def pair(process: int | str, f: str, value: object = None) -> list[dict[str, object]]:
+        kinds = ("info", "info") if process == NEMESIS else ("invoke", "ok")
+        return [{"process": process, "type": kind, "f": f, "value": value} for kind in kinds]
+
+    healed = pair(NEMESIS, "stop-partition") * is_healed
+    events = [
+        *pair(0, "add", 1),
+        *pair(NEMESIS, "start-partition"),
+        *pair(0, "add", 2),
+        *healed,
+        *pair(1, "read", [1]),
+    ]
+    result = sunder.check(events, model="set")
+    assert result.verdict == "invalid" and "Lost element" in result.message
+    assert remark in result.message and ("partition" in result.message) == bool(remark)
