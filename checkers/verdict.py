@@ -438,6 +438,10 @@ class Findings:
         if len(self._kept) > 50 * ANOMALIES_MAX:
             self._drop()
 
+    def count(self, kind: str, number: int) -> None:
+        """Counts anomalies that cannot be shown, because ANOMALIES_MAX worse ones of their kind have been added."""
+        self.kinds[kind] += number
+
     def include(self, anomalies: Iterable[Anomaly]) -> None:
         for each in anomalies:
             self.add(each.kind, each.witness, _keep_anomaly, each, key=each.key)
@@ -489,6 +493,7 @@ def conclude(
     anomalies: Iterable[Anomaly] | Findings = (),
     undecided: str | Sequence[str] = "",
     *,
+    kinds: Counter[str] | None = None,
     counts: msgspec.Struct | None = None,
     evidence: dict[str, Any] | None = None,
     judged: bool | None = None,
@@ -502,11 +507,11 @@ def conclude(
     the checker has examined, and proves the obligation with its name. A checker with several obligations passes `proofs`.
     The verdict's evidence combines `counts`, `evidence` and `undecided` with the number of anomalies of each
     kind. By default, the verdict affects the run's verdict only if the header declares the guarantee. `judged`
-    overrides this. If one of the `proofs` is not met, the verdict cannot be 'valid'.
+    overrides this. If one of the `proofs` is not met, the verdict cannot be 'valid'. `kinds` counts all anomalies, if
+    `anomalies` has only the worst of each kind.
     """
     declared = make_plain_checker(checker) if isinstance(checker, str) else type(checker)
     name = declared.name
-    kinds: Counter[str] | None = None
     if isinstance(anomalies, Findings):
         kinds, anomalies = anomalies.kinds, anomalies.worst()
     anomalies = label(declared, anomalies)
@@ -709,18 +714,28 @@ def duplicates(
     replies: Iterable[tuple[Operation, Sequence[Any]]], writes: Mapping[Any, Operation], what: str
 ) -> list[Anomaly]:
     """Returns an anomaly for each value that appears several times in one reply. Reports each value only once."""
-    found: dict[Any, Anomaly] = {}
+    return [explain_duplicate(*each, writes.get(each[1]), what) for each in find_duplicates(replies)]
+
+
+def find_duplicates(
+    replies: Iterable[tuple[Operation, Sequence[Any]]],
+) -> Iterator[tuple[Operation, Any, int]]:
+    """Yields the first reply in which each value appears several times, with the value and the number of its copies."""
+    found = set[Any]()
     for op, values in replies:
-        if len(set(values)) == len(values):
-            continue
-        for value, times in Counter(values).items():
-            if times > 1 and value not in found:
-                steps: list[Step] = [(op, f"shows {times} copies of {value}")]
-                if value in writes:
-                    steps.append((writes[value], f"wrote {value} once"))
-                message = (
-                    f"Duplicate {what}: {op.f} of {op.key} (event {op.index}) shows {times} copies of {value}, "
-                    "which was written once"
-                )
-                found[value] = anomaly("duplicate", op.key, message, steps)
-    return list(found.values())
+        if len(distinct := set(values)) < len(values) and not distinct <= found:
+            for value, times in Counter(values).items():
+                if times > 1 and value not in found:
+                    found.add(value)
+                    yield op, value, times
+
+
+def explain_duplicate(op: Operation, value: Any, times: int, write: Operation | None, what: str) -> Anomaly:
+    steps: list[Step] = [(op, f"shows {times} copies of {value}")]
+    if write is not None:
+        steps.append((write, f"wrote {value} once"))
+    message = (
+        f"Duplicate {what}: {op.f} of {op.key} (event {op.index}) shows {times} copies of {value}, "
+        "which was written once"
+    )
+    return anomaly("duplicate", op.key, message, steps)

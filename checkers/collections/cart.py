@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.collections.elements import impossible_elements, lost_element, presence
+from sunder.checkers.collections.elements import add_impossible_elements, add_lost_element, presence
 from sunder.checkers.figures.counts import Fate
 from sunder.checkers.figures.elements import list_fates, reads_by_key
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history.history import History, Operation
 
 
@@ -47,7 +47,7 @@ class Cart(Checker):
 
     def check(self, history: History) -> Verdict:
         counts = CartCounts()
-        found: list[Anomaly] = []
+        found = Findings(self)
         undecided: list[str] = []
         changed = history.by_key("add", "remove")
         lost: list[Any] = []
@@ -60,8 +60,8 @@ class Cart(Checker):
                     added.setdefault(op.invoke.value, op)
                 elif op.possible and op.meta.get("observed") is not False:
                     removed.setdefault(op.invoke.value, []).append(op)
-            seen = presence(reads.reads)
-            found += impossible_elements(reads.reads, seen, added, "item")
+            seen = presence(reads.reads, added)
+            add_impossible_elements(found, reads.reads, seen, added, "item")
             # For each item, the first acknowledged remove that found it.
             found_it = (
                 [op for op in ops if op.type == "ok" and op.meta.get("observed")] for ops in removed.values()
@@ -86,7 +86,7 @@ class Cart(Checker):
             for add, fate in list_fates(changed.get(key, ()), last):
                 if fate is Fate.LOST:
                     lost.append(add.invoke.value)
-                    found.append(lost_element(add, reads, seen.get(add.invoke.value), "item"))
+                    add_lost_element(found, add, reads, seen.get(add.invoke.value), "item")
             for remove in sure:
                 item = remove.invoke.value
                 again = next(
@@ -94,7 +94,9 @@ class Cart(Checker):
                 )
                 if again is not None:
                     back.append(item)
-                    found.append(_explain_back(remove, again, added.get(item)))
+                    add = added.get(item)
+                    witness = [each.index for each in (remove, again, add) if each]
+                    found.add("came-back", witness, _explain_back, remove, again, add, key=key)
         if counts.reads == 0:
             undecided = ["no read succeeded"]
         elif not (undecided or counts.judged):

@@ -1,12 +1,24 @@
 """Finds out which elements of a set or cart each read showed. Each element is added only once."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
+from functools import partial
+from itertools import islice
+from operator import attrgetter
 from typing import Any
 
 import msgspec
 
 from sunder.checkers.figures.elements import Reads
-from sunder.checkers.verdict import Anomaly, Step, anomaly, duplicates, unwritten
+from sunder.checkers.verdict import (
+    ANOMALIES_MAX,
+    Anomaly,
+    Findings,
+    Step,
+    anomaly,
+    explain_duplicate,
+    find_duplicates,
+    impossible_value,
+)
 from sunder.history.history import Operation
 
 
@@ -40,13 +52,13 @@ class Presence(msgspec.Struct):
     """Every series of successive reads that show the element, as the positions of its first and its last read."""
 
 
-def presence(reads: Sequence[Operation]) -> dict[Any, Presence]:
-    """Returns for each element the reads that showed it."""
+def presence(reads: Sequence[Operation], added: Mapping[Any, Operation]) -> dict[Any, Presence]:
+    """Returns for each added element the reads that showed it."""
     found: dict[Any, Presence] = {}
     since: dict[Any, int] = {}
-    before: set[Any] = set()
+    before, elements = set[Any](), set(added)
     for position, read in enumerate(reads):
-        now: set[Any] = set(read.value or ())
+        now: set[Any] = elements.intersection(read.value or ())
         for v in before - now:
             found[v].runs.append((since.pop(v), position - 1))
         for v in now - before:
@@ -68,21 +80,47 @@ def presence(reads: Sequence[Operation]) -> dict[Any, Presence]:
     return found
 
 
-def impossible_elements(
-    reads: Sequence[Operation], seen: dict[Any, Presence], added: dict[Any, Operation], what: str
-) -> list[Anomaly]:
-    """Returns anomalies for elements that a read should not show.
+def add_impossible_elements(
+    found: Findings,
+    reads: Sequence[Operation],
+    seen: Mapping[Any, Presence],
+    added: Mapping[Any, Operation],
+    what: str,
+    old: Collection[Any] = (),
+) -> None:
+    """Adds anomalies for elements that a read should not show. `old` has those that were there before the test.
 
     An element is wrong if it was never added, if its add failed, or if the read shows it twice.
     """
-    found = duplicates(((read, read.value or ()) for read in reads), added, what)
-    for v, shown in seen.items():
-        found += unwritten(shown.shown, shown.shown.key, v, added.get(v), what=what)
-    return found
+    explain = partial(impossible_value, what=what)
+    for read, v, times in find_duplicates((read, read.value or ()) for read in reads):
+        witness = [each.index for each in (read, added.get(v)) if each]
+        found.add("duplicate", witness, explain_duplicate, read, v, times, added.get(v), what, key=read.key)
+    for v, each in seen.items():
+        read, add = each.shown, added[v]
+        if add.index > read.end:
+            found.add("phantom", [read.index], explain, read, read.key, v, None, key=read.key)
+        elif add.type == "fail":
+            found.add(
+                "failed-but-visible", [add.index, read.index], explain, read, read.key, v, add, key=read.key
+            )
+    known = {*added, *old}
+    for read in sorted(reads, key=attrgetter("end")):
+        if not known.issuperset(read.value or ()):
+            known |= (invented := set(read.value) - known)
+            for v in islice(invented, ANOMALIES_MAX):
+                found.add("phantom", [read.index], explain, read, read.key, v, None, key=read.key)
+            found.count("phantom", max(0, len(invented) - ANOMALIES_MAX))
 
 
-def lost_element(add: Operation, reads: Reads, seen: Presence | None, what: str = "element") -> Anomaly:
-    """Describes an element that the last read should show but does not. `seen` describes the reads that showed it."""
+def add_lost_element(found: Findings, add: Operation, reads: Reads, seen: Presence | None, what: str) -> None:
+    """Adds an element that the last read should show but does not. `seen` describes the reads that showed it."""
+    assert reads.last is not None, add
+    witness = [add.index, reads.last.index, *([reads.reads[seen.runs[-1][1]].index] if seen else [])]
+    found.add("lost", witness, _explain_loss, add, reads, seen, what, key=add.key)
+
+
+def _explain_loss(add: Operation, reads: Reads, seen: Presence | None, what: str) -> Anomaly:
     value, last = add.invoke.value, reads.last
     assert last is not None, value
     steps: list[Step] = []

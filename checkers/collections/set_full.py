@@ -9,7 +9,7 @@ sets with anomalies.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -18,8 +18,8 @@ import msgspec
 from sunder.checkers.collections.elements import (
     Presence,
     SetCounts,
-    impossible_elements,
-    lost_element,
+    add_impossible_elements,
+    add_lost_element,
     presence,
 )
 from sunder.checkers.consistency import not_judged_unless_linearizable
@@ -27,7 +27,7 @@ from sunder.checkers.figures.elements import Reads, reads_by_key
 from sunder.checkers.guarantees import CONSISTENCY_LEVELS, Consistency, SetGuarantee
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, cap_list, conclude
+from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, cap_list, conclude
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation, get_guarantee_options
 
@@ -57,7 +57,7 @@ class SetFull(Checker):
         options = get_guarantee_options(history, self.name)
         guarantee = msgspec.convert(options, SetGuarantee)
         counts, unread = SetCounts(), dict[Any, int]()
-        found: list[Anomaly] = []
+        found = Findings(self)
         lost: list[Any] = []
         unclear: list[str] = []
         stale = False
@@ -70,30 +70,28 @@ class SetFull(Checker):
         for key, every in reads_by_key(history).items():
             reads = _without_duplicates(every) if guarantee.reads == "last" else every
             added = adds.get(key, {})
-            seen = presence(reads.reads)
+            seen = presence(reads.reads, added)
             begun = min((add.index for add in added.values()), default=NEVER)
             # If every read shows an element without an add, the element may have been there before the test. Two signs
             # support this: a read ended before the first add, and there are several reads. With only one sign, this
             # remains unclear.
             signs = (reads.reads[0].end < begun) + (len(reads.reads) > 1) if reads.reads else 0
-            if guarantee.preloaded and signs:
-                everywhere = [(0, len(reads.reads) - 1)]
-                old = [v for v, each in seen.items() if v not in added and each.runs == everywhere]
-                seen = {v: each for v, each in seen.items() if v not in old}
-                unclear += [_perhaps_old(key, old[0])] if old and signs < 2 else []
-            found += impossible_elements(reads.reads, seen, added, "element")
+            old = _find_old(reads, added) if guarantee.preloaded and signs else ()
+            unclear += [_perhaps_old(key, next(iter(old)))] if old and signs < 2 else []
+            add_impossible_elements(found, reads.reads, seen, added, "element", old)
             counts.attempts += len(added)
             counts.acknowledged += sum(add.type == "ok" for add in added.values())
             counts.reads += len(reads.reads)
             gone, unread[key] = _lost_adds(history, reads, seen, added, counts)
             lost += [add.invoke.value for add in gone]
-            found += [lost_element(add, reads, seen.get(add.invoke.value)) for add in gone]
-            found += _find_undelivered(reads, added, gone) if guarantee.everywhere else ()
+            for add in gone:
+                add_lost_element(found, add, reads, seen.get(add.invoke.value), "element")
+            if guarantee.everywhere:
+                _add_undelivered(found, reads, added, gone)
             if guarantee.consistency != "eventual":
                 order = SetOrder(reads.reads, _sound(added, seen, gone))
-                contradictions = list(order.anomalies(guarantee.consistency))
-                found += contradictions
-                stale = stale or len(list(order.violations("linearizable"))) > len(contradictions)
+                broken = order.add_anomalies(found, guarantee.consistency)
+                stale = stale or len(list(order.violations("linearizable"))) > broken
         undecided = unclear + [
             f"key {key}: no later read confirms that all added elements are still there ({number} unconfirmed)"
             for key, number in sorted(unread.items(), key=lambda item: str(item[0]))
@@ -123,17 +121,25 @@ class SetFull(Checker):
         return verdict
 
 
-def _find_undelivered(reads: Reads, added: dict[Any, Operation], gone: list[Operation]) -> list[Anomaly]:
+def _find_old(reads: Reads, added: Mapping[Any, Operation]) -> set[Any]:
+    """Returns the elements that every read shows, although no client added them."""
+    old = set[Any](reads.reads[0].value or ()).difference(added)
+    for read in reads.reads:
+        old = old and old.intersection(read.value or ())
+    return old
+
+
+def _add_undelivered(
+    found: Findings, reads: Reads, added: dict[Any, Operation], gone: list[Operation]
+) -> None:
     """Finds the acknowledged elements that the last read shows, but the last final read of another client does not."""
-    found: list[Anomaly] = []
     reported = {add.invoke.value for add in gone}
     for read in {each.process: each for each in reads.final}.values():
         shown = {*(read.value or ())}
         for value, add in added.items():
             if add.type == "ok" and add.end < read.index and value not in shown and value not in reported:
                 reported.add(value)
-                found.append(lost_element(add, msgspec.structs.replace(reads, last=read), None))
-    return found
+                add_lost_element(found, add, msgspec.structs.replace(reads, last=read), None, "element")
 
 
 def _sound(
@@ -314,11 +320,24 @@ class SetOrder:
             if earlier is not None and earlier.place > each.place:
                 yield earlier, each
 
-    def anomalies(self, level: Consistency) -> Iterable[Anomaly]:
+    def add_anomalies(self, found: Findings, level: Consistency) -> int:
+        """Adds the contradictions and the violations of this level. Returns their number."""
         for first, second in self.contradictions:
-            yield _contradictory(first, second, self._only_in(first, second), self._only_in(second, first))
-        for earlier, later in self.violations(level):
-            yield self._explain_violation(earlier, later)
+            witness = first.index, second.index
+            found.add(
+                "contradictory-reads", witness, self._explain_contradiction, first, second, key=first.key
+            )
+        violations = [*self.violations(level)]
+        for earlier, later in violations:
+            kind, witness = (
+                "stale-read" if later.reads_only else "out-of-order",
+                (earlier.op.index, later.op.index),
+            )
+            found.add(kind, witness, self._explain_violation, earlier, later, key=later.op.key)
+        return len(self.contradictions) + len(violations)
+
+    def _explain_contradiction(self, first: Operation, second: Operation) -> Anomaly:
+        return _contradictory(first, second, self._only_in(first, second), self._only_in(second, first))
 
     def _explain_violation(self, earlier: _Placed, later: _Placed) -> Anomaly:
         """Describes a violation: `earlier` had to come first, but a read that should show its effect does not."""

@@ -18,17 +18,20 @@ A transaction without an answer is part of the graph only if one of its writes w
 committed.
 """
 
+from bisect import bisect
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, chain, filterfalse, pairwise
 from typing import Any, Literal, cast
 
 import msgspec
 
 from sunder.checkers.isolation_levels import DEFAULT, Guarantee
 from sunder.checkers.transactions.transaction import Transaction, value_or_nothing, without_first_values
+from sunder.checkers.verdict import ANOMALIES_MAX
 from sunder.history.history import NEVER
+from sunder.history.own_keys import is_own_key
 
 Kind = Literal["ww", "wr", "rw", "process", "partition", "realtime"]
 
@@ -146,7 +149,7 @@ class _Key:
         self.steps: set[str] = set()
         """The kinds of steps that used the key: `append`, `w` or `r`."""
 
-    @property
+    @cached_property
     def is_list(self) -> bool:
         return "append" in self.steps or any(isinstance(read, tuple) for _, read in self.reads)
 
@@ -159,6 +162,15 @@ class _Key:
     def _plausible(self) -> bool:
         """Whether the longest read has no repeated, aborted or unwritten element."""
         return len(set(self.longest)) == len(self.longest) and all(e in self.writer for e in self.longest)
+
+    @cached_property
+    def unwritten_reads(self) -> dict[Any, int]:
+        """The first two values of a register that were read but never written, each with its first reader."""
+        found = dict[Any, int]()
+        for t, read in self.reads:
+            if len(found) < 2 and read not in self.writer and read not in self.failed:
+                found.setdefault(read, t)
+        return found
 
     def is_plausible(self, elements: tuple[Any, ...]) -> bool:
         """Whether the longest read begins with these elements, and has no repeated or aborted element."""
@@ -187,6 +199,10 @@ class Inference:
         self.transactions = found = without_first_values(found, guarantee)
         self._wanted = keys
         self.findings: list[Finding] = []
+        """The first of each kind, as many as a verdict can show."""
+        self.counts = Counter[str]()
+        """The number of all findings of each kind."""
+        self._described = Counter[tuple[str, bool, int]]()
         self.undecided: dict[Any, str] = {}
         self.first_unclear = False
         """Whether some key is undecided because a client wrote a value that may also be the key's initial value."""
@@ -264,11 +280,9 @@ class Inference:
         """
         seen = {*known, *(t for t, each in enumerate(self.transactions) if each.status == "ok")}
         for content in self._keys.values():
-            others = {r for _, read in content.reads if (r := _elements(read)) != content.longest[: len(r)]}
-            for elements in (content.longest, *others):
-                for element in elements:
-                    if (writer := content.writer.get(element)) is not None:
-                        seen.add(writer)
+            unsure = {value for value, t in content.writer.items() if t not in seen}
+            for _, read in content.reads if unsure else ():
+                seen.update(content.writer[value] for value in unsure.intersection(_elements(read)))
         return sorted(seen)
 
     def _infer(self, key: Any, content: _Key) -> None:
@@ -324,43 +338,51 @@ class Inference:
     def _look_at_read(self, key: Any, content: _Key, t: int, read: Any) -> None:
         """Finds reads of values that should not be visible, for example because their transaction was aborted."""
         elements = _elements(read)
-        plausible = content.is_plausible(elements)
-        if not plausible and len(set(elements)) < len(elements):
-            twice = next(e for i, e in enumerate(elements) if e in elements[:i])
-            message = f"{FIRST} read {key} as {list(elements)}, which contains {twice} twice"
-            self._find("duplicate-elements", key, (t,), message)
-        for i, element in enumerate(() if plausible else elements):
-            if element in content.failed:
-                writer = content.failed[element]
-                message = f"{FIRST} read {element} from {key}, which {SECOND} wrote, but {SECOND} was aborted"
-                self._find("G1a", key, (t, writer), message)
-                if any(content.writer.get(later) is not None for later in elements[i + 1 :]):
-                    message = f"{FIRST} read {elements[i + 1]} from {key} after {element}, but {SECOND}, which wrote {element}, aborted"
-                    self._find("dirty-update", key, (t, writer), message)
-            elif element not in content.writer:
-                registers = self._preloaded and not content.is_list
-                others = self._other_first_values(content, element) if registers else ()
-                also = f", and {SECOND} read another value that nobody wrote" if others else ""
-                message = f"{FIRST} read {element} from {key}, which nobody wrote{also}"
-                self._find("unwritten", key, (t, *others), message)
+        if not content.is_plausible(elements):
+            self._look_at_elements(key, content, t, elements)
         if elements and (writer := content.writer.get(elements[-1])) not in (None, t):
             own = [s.value for s in self.transactions[writer].steps if s.f != "r" and s.key == key]
             if elements[-1] != own[-1]:
                 message = f"{FIRST} read {elements[-1]} from {key}, but {SECOND}, which wrote it, then wrote {own[-1]} as well"
                 self._find("G1b", key, (t, writer), message)
 
-    def _other_first_values(self, content: _Key, value: Any) -> tuple[int, ...]:
-        """`value` was read, but nobody wrote it. Returns a transaction that read a second value that nobody wrote, if
-        there is one.
+    def _look_at_elements(self, key: Any, content: _Key, t: int, elements: tuple[Any, ...]) -> None:
+        """Finds repeated, aborted and unwritten elements. A read may have very many of them."""
 
-        One of the two reads must be wrong, because a register has only one initial value.
-        """
-        others = (
-            t
-            for t, read in content.reads
-            if read not in content.writer and read not in (value, *content.failed)
-        )
-        return tuple(others)[:1]
+        def describe_duplicate(_: object) -> tuple[Iterable[int], str]:
+            before = set[Any]()
+            twice = next(e for e in elements if e in before or before.add(e))
+            return (t,), f"{FIRST} read {key} as {value_or_nothing(elements)}, which contains {twice} twice"
+
+        def describe_aborted(i: int) -> tuple[Iterable[int], str]:
+            message = f"{FIRST} read {elements[i]} from {key}, which {SECOND} wrote, but {SECOND} was aborted"
+            return (t, content.failed[elements[i]]), message
+
+        def describe_dirty(i: int) -> tuple[Iterable[int], str]:
+            element = elements[i]
+            message = f"{FIRST} read {elements[i + 1]} from {key} after {element}, but {SECOND}, which wrote {element}, aborted"
+            return (t, content.failed[element]), message
+
+        def describe_unwritten(element: Any) -> tuple[Iterable[int], str]:
+            also = f", and {SECOND} read another value that nobody wrote" if others else ""
+            return (t, *others), f"{FIRST} read {element} from {key}, which nobody wrote{also}"
+
+        if len(set(elements)) < len(elements):
+            self._find_each("duplicate-elements", key, 1, [None], describe_duplicate)
+        wrong = [*filterfalse(content.writer.__contains__, elements)]
+        if (
+            aborted := [i for i, e in enumerate(elements) if e in content.failed]
+            if wrong and content.failed
+            else []
+        ):
+            last = next((i for i in reversed(range(len(elements))) if elements[i] in content.writer), -1)
+            self._find_each("G1a", key, 2, aborted, describe_aborted)
+            self._find_each("dirty-update", key, 2, aborted[: bisect(aborted, last)], describe_dirty)
+            wrong = [*filterfalse(content.failed.__contains__, wrong)]
+        # A register has only one initial value. So if reads show two that nobody wrote, one of these reads is wrong.
+        firsts = content.unwritten_reads if wrong and self._preloaded and not content.is_list else {}
+        others = [reader for value, reader in firsts.items() if value != wrong[0]][:1]
+        self._find_each("unwritten", key, len({t, *others}), wrong, describe_unwritten)
 
     def _look_for_lost_updates(self, key: Any, content: _Key) -> None:
         """Finds transactions that read the same version of the key and both replaced it."""
@@ -394,7 +416,7 @@ class Inference:
         # Aborted appends may vanish between two reads. They do not affect the order of other appends.
         reads = [(t, cast("tuple[Any, ...]", read)) for t, read in content.reads if isinstance(read, tuple)]
         if content.failed:
-            reads = [(t, tuple(e for e in read if e not in content.failed)) for t, read in reads]
+            reads = [(t, tuple(filterfalse(content.failed.__contains__, read))) for t, read in reads]
         if not reads:
             return []
         longest_by, longest = max(reads, key=lambda each: len(each[1]))
@@ -402,7 +424,7 @@ class Inference:
         for t, read in reads:
             if longest[: len(read)] != read:
                 if agreed == len(longest):
-                    message = f"{FIRST} read {key} as {list(read)}, but {SECOND} read it as {list(longest)}"
+                    message = f"{FIRST} read {key} as {value_or_nothing(read)}, but {SECOND} read it as {value_or_nothing(longest)}"
                     self._find("incompatible-order", key, (t, longest_by), message)
                 agreed = min(
                     agreed, next(i for i, e in enumerate(read) if i >= len(longest) or e != longest[i])
@@ -473,7 +495,25 @@ class Inference:
                 own[key] += (value,)
 
     def _find(self, name: str, key: Any, shown: Iterable[int], message: str) -> None:
-        self.findings.append(Finding(name, key, tuple(dict.fromkeys(shown)), message))
+        shown = tuple(dict.fromkeys(shown))
+        self._find_each(name, key, len(shown), [None], lambda _: (shown, message))
+
+    def _find_each(
+        self,
+        name: str,
+        key: Any,
+        size: int,
+        items: Sequence[Any],
+        describe: Callable[[Any], tuple[Iterable[int], str]],
+    ) -> None:
+        """Counts a finding with `size` transactions for each item, but describes only those that a verdict can show."""
+        if not items:
+            return
+        self.counts[name] += len(items)
+        group = name, is_own_key(key), size  # a verdict sorts its anomalies by these
+        for shown, message in map(describe, items[: ANOMALIES_MAX - self._described[group]]):
+            self._described[group] += 1
+            self.findings.append(Finding(name, key, tuple(dict.fromkeys(shown)), message))
 
 
 def _compact(lists: Mapping[Any, list[Any]]) -> dict[Any, tuple[Any, ...]]:

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Collection
 from contextvars import copy_context
 from functools import partial
+from heapq import nsmallest
 from typing import Literal
 
 import msgspec
@@ -15,8 +16,9 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.search import patience
 from sunder.checkers.transactions import dependencies, durability, explanation, registers, search
 from sunder.checkers.transactions.selection import Selection, select, select_all
-from sunder.checkers.verdict import Checker, OverBudget, Valid, Verdict, conclude
+from sunder.checkers.verdict import ANOMALIES_MAX, Checker, OverBudget, Valid, Verdict, conclude
 from sunder.history.history import History, TooLarge
+from sunder.history.own_keys import is_own_key
 
 SAMPLED = "; only the first of very many anomalies were examined (a --time above the default examines all)"
 
@@ -112,13 +114,19 @@ class Transactions(Checker):
             # Report `-partition` anomalies only if there are no other anomalies. Otherwise, another anomaly, such as
             # one that ends with `-realtime`, usually shows the same violation.
             wrong = frozenset(name for name in wrong if not name.endswith("-partition")) or wrong
+        shown_losses = nsmallest(
+            ANOMALIES_MAX, lost, key=lambda f: (is_own_key(f.key), len({*f.transactions}))
+        )
         anomalies = [
-            *(explanation.direct(f, found) for f in lost),
+            *(explanation.direct(f, found) for f in shown_losses),
             *(explanation.direct(f, found) for f in inference.findings if f.name in wrong),
             *(explanation.circular(c, found) for c in circles if c.anomaly in wrong),
             *(explanation.direct(f, found) for f in more if f.name in wrong),
         ]
         anomalies.sort(key=lambda a: (explanation.rank(a.kind), len(a.witness)))
+        counts = inference.counts + Counter(
+            [*(f.name for f in (*more, *lost)), *(c.anomaly for c in circles)]
+        )
         possible = [name for name in _list_levels(guarantee) if name not in (*out, *unknown)]
         evidence = {
             "summary": explanation.levels(possible, out, unknown)
@@ -127,11 +135,7 @@ class Transactions(Checker):
             "transactions": selected.transactions,
             "committed": selected.committed,
             "level": guarantee.level,
-            "anomalies": dict(
-                Counter(
-                    [*(f.name for f in (*inference.findings, *more, *lost)), *(c.anomaly for c in circles)]
-                )
-            ),
+            "anomalies": dict(counts),
             "ruled_out": list(out),
             "possible": possible,
         }
@@ -141,6 +145,7 @@ class Transactions(Checker):
             self,
             anomalies,
             _explain_undecided(selected, guarantee.level, unknown),
+            kinds=Counter({each.kind: counts[each.kind] for each in anomalies}),
             evidence=evidence,
             scope=scope,
         )

@@ -18,6 +18,9 @@ F = "txn"
 SHOWN_MAX = 5
 """The maximum number of list elements in a brief description."""
 
+ELEMENTS_MAX = 500
+"""The maximum number of list elements in any description."""
+
 Status = Literal["ok", "fail", "info"]
 
 
@@ -51,9 +54,16 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
 
 def value_or_nothing(value: Any) -> str:
-    """Returns a value as text for a sentence."""
+    """Returns a value as text for a sentence. Leaves out the middle of a very long list.
+
+    >>> value_or_nothing((1, 2)), value_or_nothing((*range(1000),))
+    ('[1, 2]', '[0, 1, 2, 3, 4, ... 990 more ..., 995, 996, 997, 998, 999]')
+    """
     if isinstance(value, tuple):
-        return str(list(cast("tuple[Any, ...]", value)))
+        if len(elements := cast("tuple[Any, ...]", value)) <= ELEMENTS_MAX:
+            return str([*elements])
+        first, last = str([*elements[:SHOWN_MAX]]), str([*elements[-SHOWN_MAX:]])
+        return f"{first[:-1]}, ... {len(elements) - 2 * SHOWN_MAX:,} more ..., {last[1:]}"
     return "nothing" if value is None else str(value)
 
 

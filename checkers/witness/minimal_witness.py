@@ -12,13 +12,13 @@ import msgspec
 
 from sunder.checkers.verdict import Anomaly, Checker, Edge, OverBudget, Verdict
 from sunder.checkers.witness.explanation import EDGE_MEANING, index_writes
-from sunder.checkers.witness.subhistory import Cut, Source, TooLargeToCut
+from sunder.checkers.witness.subhistory import Cut, Source, TooLargeToCut, weigh_events
 from sunder.history.history import NEVER, History, Operation, TooLarge
 from sunder.history.op import NEMESIS, PROBE
 
 LINES_MAX = 100_000
-"""The maximum number of events to judge while minimising the witnesses of one verdict. After that, the remaining
-witnesses keep their size."""
+"""The maximum number of events to judge while minimising the witnesses of one verdict, as `weigh_events` counts them.
+After that, the remaining witnesses keep their size. The current one may use as many again."""
 
 LARGE_MAX = 2
 """In a large history, only this many witnesses of each verdict are minimised."""
@@ -114,7 +114,9 @@ class Examination:
 
     def _judge(self, cut: Cut, kept: Collection[int]) -> Verdict:
         history = cut.only(kept)
-        self._spent += len(history)
+        self._spent += weigh_events(history.events)
+        if self._spent > 2 * LINES_MAX:
+            raise TooLargeToCut("its operations are too large to be judged again and again")
         return type(self._checker)().check(history)
 
 

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from sunder.checkers import models
 from sunder.checkers.verdict import Anomaly, Checker, OverBudget, Verdict, ids, readable, value_text
-from sunder.checkers.witness.subhistory import Source, TooLargeToCut, without_condition
+from sunder.checkers.witness.subhistory import Source, TooLargeToCut, weigh_events, without_condition
 from sunder.history.history import History, Operation, Undecidable, get_guarantee_options
 
 KINDS = {
@@ -33,7 +33,7 @@ KINDS = {
 READS = ("get", "read", "balances")
 
 EVENTS_MAX = 100_000
-"""The maximum number of events to judge for one verdict. Ten elements of an answer count as one event."""
+"""The maximum number of events to judge for one verdict, as `weigh_events` counts them."""
 
 LATER_MAX = 100
 """How many operations after the witness are examined as support for its last answer. Final reads are always examined."""
@@ -110,7 +110,7 @@ class _Readings:
         gone = {op.index for op in forgotten}
         kept = filter(None, (self._forget(op) if op.index in gone else op for op in self._operations))
         events = [event for op in kept for event in (op.invoke, op.complete) if event]
-        self._events += sum(1 + _count_elements(event.value) // 10 for event in events)
+        self._events += weigh_events(events)
         if self._events > EVENTS_MAX:
             raise TooLargeToCut("too many events were judged")
         events = sorted([*events, *self._source.phases], key=attrgetter("index"))
@@ -147,10 +147,6 @@ class _Readings:
         if self._has_model:
             return Operation(op.invoke, replace(op.complete, value=models.UNKNOWN), op.parent)
         return without_condition(op) if (op.f, op.type) == ("cas", "ok") else None
-
-
-def _count_elements(value: Any) -> int:
-    return len(cast("list[Any]", value)) if isinstance(value, list) else 0
 
 
 def _describe(anomaly: Anomaly, earlier: list[Operation], later: list[Operation], *, is_cut: bool) -> Anomaly:

@@ -7,9 +7,9 @@ B and B replaced C, then A replaces C directly when B is left out.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
@@ -43,6 +43,17 @@ PRESENCE = frozenset(
 
 class TooLargeToCut(Exception):
     """A sub-history would need more operations than allowed."""
+
+
+def weigh_events(events: Iterable[Op]) -> int:
+    """Estimates the cost of judging these events. Ten elements of an answer count as one event."""
+    return sum(1 + _count_elements(each) // 10 for each in events)
+
+
+def _count_elements(event: Op) -> int:
+    value: Any = event.value
+    answers: list[Any] = [step[-1] for step in value] if event.f == "txn" and value else [value]
+    return sum(len(cast("list[Any]", each)) for each in answers if isinstance(each, list))
 
 
 class Source:
@@ -91,6 +102,8 @@ class Key(Graph, kw_only=True):
 
     def first(self, id: Any, kept: Collection[Any]) -> list[Any]:
         """Returns the ids in `kept` that `id` replaced, directly or through ids that are not in `kept`."""
+        if id not in self.contexts:
+            return []
         floor = min((self.puts[v].index for v in kept if v in self.puts), default=NEVER)
         found: dict[Any, None] = {}
         seen = {id}
