@@ -207,6 +207,7 @@ MEASURE = (
             "bench_soak.py",
             "bench_transactions.py 10000",
             "bench_true_figures.py 300 1001",
+            "bench_wrong_answers.py --mb 2 --ways invented,lost",
         ),
     ),
     Part(

@@ -424,6 +424,8 @@ class Findings:
         self._losses = {name for name in self._rank if checker.find_kind(name).category is Category.LOSS}
         self.kinds = Counter[str]()
         self._kept: list[tuple[tuple[bool, int, bool, list[int]], Callable[[], Anomaly]]] = []
+        self._last: tuple[bool, int, bool, list[int]] | None = None
+        """The place of the last one that is shown so far. Only the first of a kind can be shown after it."""
 
     def add(
         self, kind: str, witness: Iterable[int], explain: Callable[..., Anomaly], *of: Any, key: Any = None
@@ -434,9 +436,12 @@ class Findings:
         """
         self.kinds[kind] += 1
         place = kind not in self._losses, self._rank.index(kind), is_own_key(key), sorted({*witness})
+        if self._last is not None and place > self._last and self.kinds[kind] > 1:
+            return
         self._kept.append((place, partial(explain, *of)))
         if len(self._kept) > 50 * ANOMALIES_MAX:
             self._drop()
+            self._last = self._kept[-1][0]
 
     def count(self, kind: str, number: int) -> None:
         """Counts anomalies that cannot be shown, because ANOMALIES_MAX worse ones of their kind have been added."""
@@ -687,6 +692,17 @@ def unwritten(
         yield impossible_value(op, key, value, None, what=what)
     elif write.type == "fail":
         yield impossible_value(op, key, value, write, kind=kind, what=what)
+
+
+def add_unwritten(
+    found: Findings, op: Operation, key: Any, value: Any, write: Operation | None, *, kind: str, what: str
+) -> None:
+    """Adds what `unwritten` yields, without describing it yet."""
+    if write is None or write.index > op.end:
+        found.add("phantom", [op.index], partial(impossible_value, op, key, value, None, what=what), key=key)
+    elif write.type == "fail":
+        explain = partial(impossible_value, op, key, value, write, kind=kind, what=what)
+        found.add(kind, [op.index, write.index], explain, key=key)
 
 
 def garbled_answers(history: History, f: str) -> Iterator[Anomaly]:

@@ -14,6 +14,7 @@ from sunder.checkers.verdict import (
     Anomaly,
     Findings,
     Step,
+    add_unwritten,
     anomaly,
     explain_duplicate,
     find_duplicates,
@@ -97,13 +98,7 @@ def add_impossible_elements(
         witness = [each.index for each in (read, added.get(v)) if each]
         found.add("duplicate", witness, explain_duplicate, read, v, times, added.get(v), what, key=read.key)
     for v, each in seen.items():
-        read, add = each.shown, added[v]
-        if add.index > read.end:
-            found.add("phantom", [read.index], explain, read, read.key, v, None, key=read.key)
-        elif add.type == "fail":
-            found.add(
-                "failed-but-visible", [add.index, read.index], explain, read, read.key, v, add, key=read.key
-            )
+        add_unwritten(found, each.shown, each.shown.key, v, added[v], kind="failed-but-visible", what=what)
     known = {*added, *old}
     for read in sorted(reads, key=attrgetter("end")):
         if not known.issuperset(read.value or ()):

@@ -13,7 +13,7 @@ The kinds of anomalies are the same as in Jepsen's kafka workload.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
+from bisect import bisect_right, insort
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import pairwise
@@ -26,7 +26,16 @@ from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.transactions.cycles import cycles
 from sunder.checkers.transactions.dependencies import Dependency, Graph
-from sunder.checkers.verdict import Anomaly, Checker, Verdict, anomaly, conclude, how_often, unwritten
+from sunder.checkers.verdict import (
+    Anomaly,
+    Checker,
+    Findings,
+    Verdict,
+    add_unwritten,
+    anomaly,
+    conclude,
+    how_often,
+)
 from sunder.history.history import History, Operation
 
 
@@ -83,7 +92,9 @@ class PartitionedLog(Checker):
         partitions: dict[Any, Partition] = {}
 
         def partition(key: Any) -> Partition:
-            return partitions.setdefault(key, Partition(key, {}, Counter(), {}, {}, {}, {}, []))
+            if key not in partitions:
+                partitions[key] = Partition(key, {}, Counter(), {}, {}, {}, {}, [])
+            return partitions[key]
 
         for op in ops:
             if op.f == "send":
@@ -107,8 +118,14 @@ class PartitionedLog(Checker):
             for record, poll in partition.polled.items()
             if partition.single(record)
         }
-        found = [a for each in partitions.values() for a in _judge(each, committed)]
-        found += [*_consumers(ops, partitions), *_circular(ops, partitions)]
+        found = Findings(self)
+        for each in partitions.values():
+            found.include(_judge(each, committed))
+            for record, poll in each.polled.items():
+                sent = each.sent.get(record)
+                add_unwritten(found, poll, each.key, record, sent, kind="failed-but-delivered", what="record")
+        _judge_consumers(found, ops, partitions)
+        found.include(_circular(ops, partitions))
         unseen = sum(
             (
                 Counter({r: len(sends) for r, sends in each.acknowledged.items()})
@@ -145,9 +162,6 @@ def _judge(partition: Partition, committed: Committed) -> Iterator[Anomaly]:
             (a, by), (b, then), *_ = records.items()
             message = f"offset {offset} of partition {key} has two records: {a} and {b}"
             yield anomaly("inconsistent-offset", key, message, [(by, f"shows {a}"), (then, f"shows {b}")])
-    for record, poll in partition.polled.items():
-        sent = partition.sent.get(record)
-        yield from unwritten(poll, key, record, sent, kind="failed-but-delivered", what="record")
     for record, places in offsets.items():
         if len(places) > max(1, partition.times[record]):
             a, b = sorted(places)[-2:]
@@ -297,7 +311,7 @@ def _sent_in_order(partition: Partition, offsets: dict[Any, list[int]]) -> Itera
             yield anomaly("reordered", partition.key, message, steps)
 
 
-def _consumers(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterator[Anomaly]:
+def _judge_consumers(found: Findings, ops: list[Operation], partitions: dict[Any, Partition]) -> None:
     """Finds consumers that returned to an earlier offset or skipped a record."""
     known = {key: sorted(each.at) for key, each in partitions.items()}
     subscribed: set[Any] = set()
@@ -314,20 +328,38 @@ def _consumers(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterat
         read: defaultdict[Any, list[tuple[int, Operation]]] = defaultdict(list)
         for key, offset, _ in _read_records(op):
             read[key].append((offset, op))
-        for key, found in read.items():
-            before = [mine[key]] if key in mine else []
-            for (a, first), (b, then) in pairwise([*before, *found]):
-                steps = [(first, f"returned offset {a}"), (then, f"then returned offset {b}")]
-                if b <= a:
-                    message = f"client {op.process} went back to an earlier offset of partition {key}: it got {a}, and then {b}"
-                    yield anomaly("reordered", key, message, steps)
-                elif between := known[key][bisect_right(known[key], a) : bisect_left(known[key], b)]:
-                    record, by = next(iter(partitions[key].at[between[0]].items()))
-                    message = f"client {op.process} skipped record {record} of partition {key}: it got offset {a}, and then offset {b}"
-                    yield anomaly(
-                        "skipped", key, message, [*steps, (by, f"shows {record} at offset {between[0]}")]
+        for key, places in read.items():
+            offsets = known[key]
+            for before, after in pairwise([*([mine[key]] if key in mine else []), *places]):
+                witness = before[1].index, op.index
+                if after[0] <= before[0]:
+                    found.add("reordered", witness, _explain_return, key, before, after, key=key)
+                elif (skipped := offsets[bisect_right(offsets, before[0])]) < after[0]:
+                    record, by = next(iter(partitions[key].at[skipped].items()))
+                    missed = record, skipped, by
+                    found.add(
+                        "skipped", (*witness, by.index), _explain_skip, key, before, after, missed, key=key
                     )
-            mine[key] = found[-1]
+            mine[key] = places[-1]
+
+
+def _explain_return(key: Any, before: tuple[int, Operation], after: tuple[int, Operation]) -> Anomaly:
+    (a, first), (b, then) = before, after
+    message = (
+        f"client {then.process} went back to an earlier offset of partition {key}: it got {a}, and then {b}"
+    )
+    return anomaly(
+        "reordered", key, message, [(first, f"returned offset {a}"), (then, f"then returned offset {b}")]
+    )
+
+
+def _explain_skip(
+    key: Any, before: tuple[int, Operation], after: tuple[int, Operation], missed: tuple[Any, int, Operation]
+) -> Anomaly:
+    (a, first), (b, then), (record, offset, by) = before, after, missed
+    message = f"client {then.process} skipped record {record} of partition {key}: it got offset {a}, and then offset {b}"
+    steps = [(first, f"returned offset {a}"), (then, f"then returned offset {b}")]
+    return anomaly("skipped", key, message, [*steps, (by, f"shows {record} at offset {offset}")])
 
 
 def _circular(ops: list[Operation], partitions: dict[Any, Partition]) -> Iterator[Anomaly]:

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple, cast
 from sunder.checkers.guarantees import QueueGuarantee, guarantee_of
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, how_often
+from sunder.checkers.verdict import Anomaly, Checker, Findings, Step, Verdict, anomaly, conclude, how_often
 from sunder.history import plural
 from sunder.history.history import NEVER, History, Operation
 
@@ -84,7 +84,7 @@ class Queue(Checker):
         guarantee = guarantee_of(history, self.name, QueueGuarantee)
         fifo = guarantee.order == "fifo"
         repeats = guarantee.delivery == "at-least-once"
-        found: list[Anomaly] = []
+        found = Findings(self)
         counts = Counter(sent=0, delivered=0, missing=0)
         unclear = 0
         alike = False
@@ -92,14 +92,15 @@ class Queue(Checker):
         for ops in queues.values():
             old = Counter[Any](guarantee.initial)
             sends, takes = _group_by_value(ops, old, repeats=repeats)
-            found += [a for value, by in takes.items() if (a := _wrong(value, by, sends.get(value, [])))]
+            for value, by in takes.items():
+                _judge_deliveries(found, value, by, sends.get(value, []), repeats=repeats)
             counts.update(sent=len(sends), delivered=len(takes))
             held = _count_held_messages(ops)
             exact = not (held(NEVER) or repeats)
             emptied = max((op.index for op in ops if _says_empty(op)), default=-1) if exact else -1
             # With several queues, it is unknown which one contained the messages from before the test. So do not report
             # any of these messages as lost.
-            found += _lost_old(old, ops, emptied if len(queues) == 1 else -1)
+            found.include(_lost_old(old, ops, emptied if len(queues) == 1 else -1))
             # Clients may send the same value several times. If the queue delivered the value exactly as often, and was
             # empty at the end, no delivery was a repetition.
             sent = max((op.end for op in ops if op.f == "enqueue"), default=-1)
@@ -121,16 +122,14 @@ class Queue(Checker):
             missing = [m for m in messages if m.take is None and m.sent != NEVER]
             lost = [(m, proof) for m, proof in left if m.take is None]
             unclear += len(missing) - len(lost)
-            found += _find_lost_messages(lost, _find_unanswered_takes(ops), held, sends, takes)
+            found.include(_find_lost_messages(lost, _find_unanswered_takes(ops), held, sends, takes))
             returned = held if repeats or not fifo else _count_held_messages([])
-            found += _falsely_empty(messages, ops, returned)
+            if not repeats:  # otherwise, the queue may seem empty between two deliveries of a message
+                found.include(_falsely_empty(messages, ops, returned))
             if fifo:
-                found += _find_reordered_messages(messages, left, ops, takes, returned)
+                found.include(_find_reordered_messages(messages, left, ops, takes, returned))
             alike |= fifo and bool(repeated)
             counts["missing"] += len(missing)
-        if repeats:
-            # A queue that may repeat messages is allowed to deliver a message twice, and to seem empty in between.
-            found = [each for each in found if each.kind not in ("duplicate", "false-empty")]
         undecided = ""
         if not counts["delivered"]:
             undecided = "no message was delivered"
@@ -336,28 +335,34 @@ def _falsely_empty(
         yield anomaly("false-empty", message.value, said, steps)
 
 
-def _wrong(value: Any, by: list[Operation], sends: list[Operation]) -> Anomaly | None:
+def _judge_deliveries(
+    found: Findings, value: Any, by: list[Operation], sends: list[Operation], *, repeats: bool
+) -> None:
+    """Finds a message that was delivered without a send, or more often than it was sent, unless the queue `repeats`."""
+
+    def add(kind: str, what: str, *steps: Step) -> None:
+        witness = (op.index for op, _ in steps)
+        found.add(kind, witness, anomaly, kind, value, f"message {value} was {what}", steps, key=value)
+
     by = sorted(by, key=lambda op: op.end)
     first = (by[0], "delivered it")
     possible = [op for op in sends if op.possible]
     sent = next(iter(possible or sends), None)
     if sent is None or sent.index > by[0].end:
-        message = f"message {value} was delivered, but nobody had sent it"
-        return anomaly("phantom", value, message, [first])
+        return add("phantom", "delivered, but nobody had sent it", first)
     if not sent.possible:
-        message = f"message {value} was delivered, although sending it had failed"
-        return anomaly("failed-but-delivered", value, message, [(sent, "failed"), first])
-    for number, take in enumerate(by):
+        return add(
+            "failed-but-delivered", "delivered, although sending it had failed", (sent, "failed"), first
+        )
+    for number, take in enumerate(() if repeats else by):
         tries = bisect_left(possible, take.end, key=lambda op: op.index)
         if number >= tries:
             again = tries < len(possible)
             delivered = how_often(number + 1 if again else len(by))
-            message = (
-                f"message {value} was sent {how_often(tries)}, but delivered {delivered}"
-                f"{' before it was sent again' if again else ''}"
+            what = f"sent {how_often(tries)}, but delivered {delivered}{' before it was sent again' if again else ''}"
+            return add(
+                "duplicate", what, (sent, f"sent {how_often(tries)}"), first, (take, "delivered it again")
             )
-            steps = [(sent, f"sent {how_often(tries)}"), first, (take, "delivered it again")]
-            return anomaly("duplicate", value, message, steps)
     return None
 
 

@@ -69,7 +69,7 @@ def _abort(problem: BaseException) -> NoReturn:
             f"sunder: could not run ({cause}), so there is no verdict. {advice}", file=sys.stderr, flush=True
         )
     finally:
-        posix._exit(255)  # exit_guard has replaced that of `os`
+        posix._exit(255)  # pyright: ignore[reportPrivateUsage]  exit_guard has replaced that of `os`
 
 
 if __name__ == "__main__":

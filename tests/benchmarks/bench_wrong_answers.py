@@ -39,6 +39,7 @@ class Call(NamedTuple):
     parts: Mapping[Any, Any] = MappingProxyType({})
     show: Callable[[dict[Any, Any]], Any] = lambda parts: parts[None]
     is_ok: bool = True
+    client: int | None = None
 
 
 def registers(random: Random, *, has_cas: bool = False) -> Iterator[Call]:
@@ -88,26 +89,31 @@ def banks(random: Random) -> Iterator[Call]:
         yield Call("read", None, {None: [*balances]})
 
 
-def queues(_: Random) -> Iterator[Call]:
-    for new in count(1):
-        yield from (Call("enqueue", new), Call("dequeue", None, {None: new}))
+def queues(_: Random, *, batch: int = 1) -> Iterator[Call]:
+    for new in count(1, batch):
+        yield from (Call("enqueue", each) for each in range(new, new + batch))
+        yield Call("dequeue", None, {None: [*range(new, new + batch)] if batch > 1 else new})
 
 
-def logs(_: Random) -> Iterator[Call]:
-    for new in count(0, 3):
-        for at in range(new, new + 3):
+def logs(_: Random, *, batch: int = 3, consumers: int = 1) -> Iterator[Call]:
+    def show_poll(parts: dict[Any, Any]) -> Any:
+        return [["poll", {1: [[at, at] for at in parts[None]]}]]
+
+    for new in count(0, batch):
+        for at in range(new, new + batch):
             yield Call(
                 "send", [["send", 1, at]], {"at": at}, lambda parts, at=at: [["send", 1, [parts["at"], at]]]
             )
-        polled = {None: [*range(new, new + 3)]}
-        yield Call(
-            "poll", [["poll"]], polled, lambda parts: [["poll", {1: [[at, at] for at in parts[None]]}]]
-        )
+        for client in range(consumers):
+            yield Call(
+                "poll", [["poll"]], {None: [*range(new, new + batch)]}, show_poll, client=CLIENTS + client
+            )
 
 
 def locks(_: Random) -> Iterator[Call]:
     for token in count(1):
-        yield from (Call("acquire", None, {None: token}), Call("acquire", is_ok=False), Call("release"))
+        yield from (Call("acquire", None, {None: token}, client=CLIENTS), Call("acquire", is_ok=False))
+        yield Call("release", client=CLIENTS)
 
 
 def pairs(_: Random) -> Iterator[Call]:
@@ -125,7 +131,9 @@ MODELS: dict[str, Callable[[Random], Iterator[Call]]] = {
     "txn/registers": partial(transactions, write="w"),
     **dict.fromkeys(("bank", "bank-overdraft"), banks),
     **dict.fromkeys(("queue", "fifo-queue"), queues),
+    "queue/batches": partial(queues, batch=50),
     "log": logs,
+    "log/consumers": partial(logs, batch=50, consumers=30),
     "write-skew": pairs,
     "unique-ids": lambda _: (Call("generate", None, {None: new}) for new in count(1)),
 }
@@ -171,8 +179,7 @@ def write_history(path: Path, model: str, way: str, size_bytes: float) -> None:
             earlier[key].append(right)
             parts[key] = spoil(right, earlier[key], random) if spoil and is_wrong else right
         is_ok = call.is_ok != (is_wrong and not spoil and call.f not in READS)
-        has_own_client = call.f in ("poll", "release") or (call.f == "acquire" and call.is_ok)
-        event = {"process": CLIENTS if has_own_client else number % CLIENTS, "f": call.f}
+        event = {"process": call.client or number % CLIENTS, "f": call.f}
         event |= {"final": True} if is_last and call.f == "read" else {}
         while len(waiting) > (not is_last) or any(each["process"] == event["process"] for each in waiting):
             size_bytes -= write(waiting.popleft())

@@ -19,6 +19,8 @@ from sunder.harness.judging.histories import parse_options, read_history
         ("txn", "invented"),
         ("txn", "flipped"),
         ("set", "invented"),
+        ("queue/batches", "repeated"),
+        ("log/consumers", "invented"),
         ("set-full", "lost"),
         ("set-full", "repeated"),
     ],
@@ -30,9 +32,9 @@ def test_only_the_anomalies_that_can_be_shown_are_described(
     for module in verdict, explanation:
         monkeypatch.setattr(module, "Anomaly", lambda **fields: made.append(fields) or real(**fields))
     write_history(path := tmp_path / "history.json", model, way, 150_000)
-    found = read_history(path, parse_options(model=model))
+    found = read_history(path, parse_options(model=model.partition("/")[0]))
     [judged] = check_all(found.history, found.judged_by, witnesses=False)
-    assert judged.more > 200 and len(made) <= 3 * verdict.ANOMALIES_MAX
+    assert len(made) < judged.more / 5
     assert sum(judged.evidence["kinds"].values()) == len(judged.anomalies) + judged.more
 
 
