@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -56,16 +56,30 @@ class WriteCounts(msgspec.Struct, frozen=True):
         return WriteCounts(*map(sum, zip(astuple(self), astuple(other), strict=True)))
 
 
+class CountedWrite(msgspec.Struct, frozen=True, kw_only=True):
+    """A write that a figure counts as lost, or as an unresolved sibling."""
+
+    event: int
+    """The index of its invocation in the history."""
+    f: str
+    key: Any
+    value: Any
+    checker: str
+    """The checker that judges it."""
+    cause: str = ""
+    """What the user has declared that explains it. Without a cause or a waiver, the run is not valid."""
+
+
 class SiblingCounts(msgspec.Struct, frozen=True):
     """What the answers have shown about siblings."""
 
     unresolved: Count = 0
     """The values that an answer showed twice, or although they had been replaced."""
     excused: Count = 0
-    """The replaced values that answers showed only after the vector clock of their key was truncated."""
+    """The replaced values whose return a truncated vector clock explains."""
     answers: Count = 0
     answers_truncated: Count = 0
-    """The answers that came after such a truncation."""
+    """The answers that came after a truncation."""
     answers_excused: Count = 0
     """Those of them that showed a replaced value."""
     keys: Count = 0
@@ -96,7 +110,11 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     """What a run has done to the data. A figure is None if it does not apply, or was not measured."""
 
     writes: WriteCounts | None = None
+    lost: tuple[CountedWrite, ...] = ()
+    """Each write that `writes` counts as lost."""
     siblings: SiblingCounts | None = None
+    unresolved: tuple[CountedWrite, ...] = ()
+    """The write of each value that `siblings` counts as unresolved."""
     convergence: Agreement | None = None
     """The time after the slowest heal, with the bounds of all heals."""
     diverged: bool = False
