@@ -183,8 +183,8 @@ class Coordinator:
         record = versions.put(
             held, context, actor, wall_ns, body, deleted=deleted, ttl_ns=ttl_ns, entries_max=entries_max
         )
-        if len(record.clock) >= entries_max:
-            self.retire_dropped_actors(key, (*held.clock, *context), record)
+        if record.truncated:
+            self.retire_dropped_actors(key, versions.join(held.clock, context), record)
         return record
 
     def retire_dropped_actors(self, key: bytes, known: tuple[Entry, ...], record: Record) -> None:
@@ -193,12 +193,12 @@ class Coordinator:
         If one of these ids were used again, two writes could get the same (actor, counter).
         """
         kept = {entry[0] for entry in record.clock}
-        dropped = {entry[0]: entry for entry in known if entry[0] not in kept}
+        dropped = tuple(entry for entry in known if entry[0] not in kept)
         if dropped:
             self.metrics.clock_truncations += 1
             self.metrics.clock_entries_dropped += len(dropped)
-            self.epochs.retire(tuple(dropped.values()))
-            self.runtime.check_invariant(ClockShortened(key, record))
+            self.epochs.retire(dropped)
+            self.runtime.check_invariant(ClockShortened(key, record, dropped))
 
     async def read(self, key: bytes, quorum: Quorum) -> Record:
         """Returns the merged record of a key. Raises QuorumFailed if too few replicas answer."""

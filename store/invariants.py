@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from sunder.store.messages import Request
-from sunder.store.versions import Record
+from sunder.store.versions import Entry, Record
 
 
 class Invariant(msgspec.Struct, frozen=True, gc=False):
@@ -66,10 +66,11 @@ class TombstoneRemoved(Invariant, frozen=True):
 
 
 class ClockShortened(Invariant, frozen=True):
-    """A vector clock has lost old entries, because it was too long. No current value needs these entries."""
+    """A vector clock has lost its oldest entries, because it was too long. No current value needs these entries."""
 
     key: bytes
     record: Record
+    dropped: tuple[Entry, ...] = ()
 
 
 class DiskChecked(Invariant, frozen=True):

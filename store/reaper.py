@@ -200,4 +200,4 @@ class Reaper:
 def _newest_ns(record: Record) -> int:
     if record.versions:
         return max(v.wall_ns for v in record.versions)
-    return max((seconds for _, _, seconds in record.clock), default=0) * versions.SECOND_NS
+    return max((wall_ns for _, _, wall_ns in record.clock), default=0)

@@ -38,7 +38,10 @@ import msgspec
 from sunder.store.config import Config
 
 Entry = tuple[int, int, int]
-"""(actor, counter, wall_seconds): the latest known event of an actor, and its time. Only `truncate` uses the time."""
+"""(actor, counter, wall_ns): the latest known event of an actor, and its time, by which `truncate` finds the oldest.
+
+Older logs have the time in seconds, so their entries count as the oldest.
+"""
 
 SECOND_NS = 1_000_000_000
 
@@ -254,7 +257,7 @@ def put(
     counter = counters(known).get(actor, 0) + 1
     new = Version(actor, counter, wall_ns, body, deleted or (wall_ns + ttl_ns if ttl_ns else False))
     versions = tuple(sorted([*kept, new], key=_dot))
-    clock = join(known, ((actor, counter, wall_ns // SECOND_NS),))
+    clock = join(known, ((actor, counter, wall_ns),))
     short = truncate(clock, versions, entries_max)
     return Record(short, versions, record.truncated or short != clock)
 
@@ -288,7 +291,7 @@ def expire(record: Record, actor: int, wall_ns: int) -> Record:
     if all(v.end is True for v in kept):
         kept.append(Version(actor, counter, wall_ns, b"", True))
     versions = tuple(sorted(kept, key=_dot))
-    clock = join(record.clock, ((actor, counter, wall_ns // SECOND_NS),))
+    clock = join(record.clock, ((actor, counter, wall_ns),))
     return Record(clock, versions, record.truncated)
 
 

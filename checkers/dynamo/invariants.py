@@ -24,6 +24,7 @@ MESSAGES = {
     "early-removal": "Early removal: {node} removed a tombstone that had deleted {what}, but {why}",
     "undone-change": "Undone change: {node} restarted with {what}, although the node had already replaced or removed it",
     "cut-clock": "Cut clock: {node} shortened a version clock after {what}, but {why}",
+    "needless-sibling": "Needless sibling: {node} returned {what} beside the value that had replaced it, but {why}",
     "unrepaired-read": "Unrepaired read: {node} returned {what}, but {why}",
     "unrepaired-damage": "Unrepaired damage: {node} checked its whole log, but {why}",
     "low-horizon": "Horizon too low: {node} claimed that replicas agree on {what}: {why}",

@@ -103,6 +103,13 @@ def test_a_write_replaces_exactly_the_values_that_its_client_read() -> None:
     assert [v.body for v in third.versions] == [b"b", b"c"]
 
 
+def test_truncation_tells_apart_the_entries_of_one_second() -> None:
+    record = EMPTY
+    for at, actor in enumerate((4, 3, 2, 1)):
+        record = put(record, record.clock, actor, SECOND_NS + at, b"x", entries_max=3)
+    assert [actor for actor, _, _ in record.clock] == [1, 2, 3]
+
+
 def test_truncation_drops_the_oldest_entries_but_keeps_current_values() -> None:
     record = EMPTY
     for actor in range(1, 13):

@@ -30,6 +30,6 @@ def fire_once(
 
 def revise(record: Record, kept: list[Version], actor: int, wall_ns: int) -> bytes:
     """Returns the encoded record with other versions. Its clock counts the change as the first event of `actor`."""
-    clock = versions.join(record.clock, ((actor, 1, wall_ns // versions.SECOND_NS),))
+    clock = versions.join(record.clock, ((actor, 1, wall_ns),))
     ordered = sorted(kept, key=lambda each: (each.actor, each.counter))
     return versions.encode(Record(clock, tuple(ordered), record.truncated))

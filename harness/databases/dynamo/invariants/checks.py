@@ -22,6 +22,7 @@ from sunder.harness.databases.dynamo.invariants.copies import (
     setting,
 )
 from sunder.harness.databases.dynamo.invariants.horizons import KEYS_MAX, Horizons
+from sunder.harness.databases.dynamo.invariants.truncations import Truncations
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history import plural
 from sunder.store import invariants, versions
@@ -84,6 +85,7 @@ class Invariants:
         self._copies = Copies(machines)
         self.nodes = self._copies.nodes
         self._horizons = Horizons(machines, self.nodes)
+        self._truncations = Truncations()
         self.report: Callable[[Broken], None] = lambda broken: None
         """A function that is called for each broken invariant."""
         self._reported = Counter[str]()
@@ -139,6 +141,9 @@ class Invariants:
         query = write.request.query
         w, pw = (int(query.get(quorum) or setting(node, key, quorum)) for quorum in ("w", "pw"))
         value = [v for v in record.versions if not v.deleted and v.body == write.request.body]
+        if len(value) == 1:
+            self._truncations.note_write(write, value[0])
+        self._check_siblings(name, key, record)
         is_on_primaries, seen_ns = True, dict[str, int]()
         for group in find_primaries(node, key):
             have: list[str] = []
@@ -179,6 +184,7 @@ class Invariants:
         """If read repair is blocking, R nodes have the result or a newer value."""
         self._succeeded += 1
         node, key, record = self.nodes[name], read.key, read.record
+        self._check_siblings(name, key, record)
         if not record.versions or setting(node, key, "read_repair") != "blocking":
             return
         r = int(read.request.query.get("r") or setting(node, key, "r"))
@@ -195,6 +201,11 @@ class Invariants:
         deleted_ns = self._deleted_ns.get(key, -RECENTLY_NS)
         if self._now_ns() - deleted_ns >= RECENTLY_NS and not self._is_excused(name):
             self._report_broken("unrepaired-read", name, key, record.versions, f"{_only(have)} (R={r})")
+
+    def _check_siblings(self, name: str, key: bytes, record: Record) -> None:
+        """A truncated record has a value beside the one that replaced it only if a clock has lost the value's entry."""
+        if needless := self._truncations.list_needless_siblings(key, record):
+            self._report_broken("needless-sibling", name, key, needless, "no clock has lost its entry")
 
     def _check_failure(self, name: str, failed: invariants.Failed) -> None:
         """A request should rarely fail if its coordinator could reach enough nodes for the whole time."""
@@ -321,16 +332,22 @@ class Invariants:
                 return
 
     def _clock_shortened(self, name: str, clock: invariants.ClockShortened) -> None:
-        """The shortened vector clock still has as many entries as allowed, including those of all current values."""
+        """The shortened vector clock still has as many entries as allowed: those of all current values, and the newest."""
+        self._truncations.note_truncation(clock)
         record, most = clock.record, self.nodes[name].config.clock_entries_max
         entries = {actor for actor, _, _ in record.clock}
         needed = [version for version in record.versions if version.actor not in entries]
+        live = {version.actor for version in record.versions}
+        kept_ns = [wall_ns for actor, _, wall_ns in record.clock if actor not in live]
         if needed:
             self._report_broken(
                 "cut-clock", name, clock.key, needed, "the clock needs the entry of this value"
             )
         elif len(entries) < most:
             why = f"only {len(entries)} of {most} allowed entries are left"
+            self._report_broken("cut-clock", name, clock.key, record.versions, why)
+        elif kept_ns and any(wall_ns > min(kept_ns) for _, _, wall_ns in clock.dropped):
+            why = "it dropped an entry that is newer than one that it kept"
             self._report_broken("cut-clock", name, clock.key, record.versions, why)
 
     def _horizons_shown(self) -> None:

@@ -84,6 +84,23 @@ async def shorten_a_clock(s: Scene) -> None:
     invariant(s, invariants.ClockShortened(KEY, Record((), NOWHERE.versions)))
 
 
+async def drop_the_newest_entry(s: Scene) -> None:
+    kept = tuple((actor, 1, 5) for actor in range(1, 11))
+    invariant(s, invariants.ClockShortened(KEY, Record(kept, NOWHERE.versions, True), ((11, 1, 6),)))
+
+
+async def keep_a_replaced_value(s: Scene) -> None:
+    context = (await s.ask("n1", "GET", "/kv/b/x")).context
+    primary = s.nodes[(await s.primaries("x"))[0]]
+    [old] = primary.replica.record(KEY).versions
+    await s.ask("n1", "PUT", "/kv/b/x?w=3", b'{"id":1}', context=context)
+    new = primary.replica.record(KEY)
+    both = Record(new.clock, (old, *new.versions), True)
+    invariant(
+        s, invariants.Acknowledged(KEY, both, replace(request("PUT"), headers={"x-causal-context": context}))
+    )
+
+
 async def overlook_damage(s: Scene) -> None:
     log = s.nodes["n1"].log
     await s.world.inject(Rot(("n1",), flips=20))
@@ -114,6 +131,8 @@ async def fail_without_need(s: Scene) -> None:
         (delete_the_last_copy, "early-deletion"),
         (remove_a_tombstone, "early-removal"),
         (shorten_a_clock, "cut-clock"),
+        (drop_the_newest_entry, "cut-clock"),
+        (keep_a_replaced_value, "needless-sibling"),
         (overlook_damage, "unrepaired-damage"),
         (lose_the_disk_without_a_fault, "forgotten-data"),
         (fail_without_need, "needless-failures"),
