@@ -13,10 +13,12 @@ T = TypeVar("T")
 
 Replicas = Annotated[int, msgspec.Meta(ge=0)]
 
-Losses = Literal["causal", "lww", "lww-skewed", "register", "register-causal", "register-unordered"]
+Losses = Literal[
+    "causal", "lww", "lww-skewed", "register", "register-skewed", "register-causal", "register-unordered"
+]
 """The rules for which writes may replace an earlier write (docs/reference/checkers.md).
 
-The last three are for plain registers (checkers/registers/overwrites.py).
+The last four are for plain registers (checkers/registers/overwrites.py).
 """
 
 SessionKind = Literal["read-your-writes", "monotonic-reads", "monotonic-writes", "writes-follow-reads"]
@@ -46,6 +48,8 @@ class ConvergenceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tr
 class SiblingGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     siblings_max: Annotated[int, msgspec.Meta(ge=1)] | None = None
     """The most values that one answer may have."""
+    clock_entries: Annotated[int, msgspec.Meta(ge=1)] | None = None
+    """How many entries a vector clock keeps when it is truncated."""
 
 
 class DurabilityGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -4,14 +4,19 @@ A test yields its obligations before it starts: one for each guarantee, node, lo
 Afterwards each one is met (by a proof that says what it covers), broken (with a witness) or open (with a reason). An
 obligation that no checker proves stays open, so a new feature cannot be valid before it says what proves it. Checkers may
 add obligations. Only the user can take one away, with a waiver.
+
+A figure never contradicts a valid verdict. Each lost write and each unresolved sibling that it counts makes the run
+invalid, unless the user has declared its cause or waived its checker. The verdict then says so.
 """
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import StrEnum
 
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.figures.counts import NOTHING_MEASURED, CountedWrite, Figures
 from sunder.checkers.health.deviations import Doubt
 from sunder.checkers.health.formation import has_never_formed
 from sunder.checkers.health.gaps import GapDoubt
@@ -19,7 +24,8 @@ from sunder.checkers.health.overload import Overload
 from sunder.checkers.kinds import Category
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.scope import Scope
-from sunder.checkers.verdict import Anomaly, Valid, Verdict, with_anomalies
+from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Valid, Verdict, value_text, with_anomalies
+from sunder.history import plural
 from sunder.history.op import Header
 from sunder.history.own_keys import is_own_key
 
@@ -135,6 +141,7 @@ def decide(
     *,
     failure: MayExplain | None = None,
     doubts: Sequence[Doubt | GapDoubt | Overload] = (),
+    figures: Figures = NOTHING_MEASURED,
 ) -> Decision:
     """Returns the verdict of a run: invalid if an obligation is broken, valid if all are met, else unknown.
 
@@ -142,7 +149,7 @@ def decide(
     caused, so that they prove nothing. If a checker's verdict is a harness error, the run's verdict is too, unless it
     is invalid. `doubts` list where sunder has deviated from the user's description of the database, where lockstep
     lacks a feature of Linux, or where real nodes lacked processors. An anomaly that one of them explains proves nothing.
-    If the cluster never formed, no anomaly proves anything.
+    If the cluster never formed, no anomaly proves anything. `figures` name the losses that a valid run must explain.
     """
     by_checker = {verdict.checker: verdict for verdict in verdicts if verdict.checker != HARNESS}
     names = [*names]
@@ -175,8 +182,52 @@ def decide(
         (_mark_if_judged(each, found, failed=bool(failure)) for each in verdicts), key=_importance
     )
     verdict, subject, text = _conclude(checks, found)
+    if verdict is Valid.VALID:
+        counted = (*figures.lost, *figures.unresolved)
+        if wrong := [each for each in counted if not _find_allowance(each, waived)]:
+            names += (each.checker for each in wrong)
+            verdicts = [_with_counted_writes(each, wrong) for each in verdicts]
+            return decide(names, verdicts, waived, failure=failure, doubts=doubts)
+        text += _describe_allowed(figures, waived)
     message = ": ".join(filter(None, (verdict, subject, text)))
     return Decision(verdict=verdict, message=message, checks=tuple(checks), obligations=tuple(found))
+
+
+def _find_allowance(write: CountedWrite, waived: Mapping[str, str]) -> str:
+    """Says why a run may be valid although a figure counts this write. Returns "" if it may not."""
+    return write.cause or ("" if waiver_of(write.checker, waived) is None else f"{write.checker} is waived")
+
+
+def _describe_allowed(figures: Figures, waived: Mapping[str, str]) -> str:
+    kinds = {"lost write": figures.lost, "unresolved sibling": figures.unresolved}
+    found = Counter((kind, _find_allowance(each, waived)) for kind, own in kinds.items() for each in own)
+    return "".join(
+        f"; {plural.count(n, f'{kind} is', f'{kind}s are')} allowed, because {why}"
+        for (kind, why), n in found.items()
+    )
+
+
+def _with_counted_writes(verdict: Verdict, writes: Sequence[CountedWrite]) -> Verdict:
+    """Makes a verdict invalid if a figure counts writes that its checker has not reported."""
+    own = [each for each in writes if each.checker == verdict.checker]
+    if not own or verdict.anomalies:
+        return verdict
+    kind, title = (
+        ("unresolved", "Unresolved sibling") if verdict.checker == "siblings" else ("lost", "Lost write")
+    )
+    anomalies = [
+        Anomaly(
+            checker=each.checker,
+            kind=kind,
+            category=find_checker(each.checker).find_kind(kind).category,
+            key=each.key,
+            message=f"{title}: `{each.f} {value_text(each.value)}` to {each.key} (event {each.event})",
+            witness=(each.event,),
+            why=("the figure counts this write",),
+        )
+        for each in own[:ANOMALIES_MAX]
+    ]
+    return replace(verdict, valid=Valid.INVALID, more=len(own) - len(anomalies)).reword(anomalies)
 
 
 def _added_by(verdict: Verdict, names: Sequence[str]) -> list[str]:

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Any, cast
 
 from sunder.checkers.guarantees import SESSION_KINDS
-from sunder.checkers.registers.overwrites import IN_REAL_TIME, IN_SESSIONS, UNORDERED
+from sunder.checkers.registers.overwrites import BY_TIMESTAMPS, IN_REAL_TIME, IN_SESSIONS, UNORDERED
 from sunder.checkers.registry import CHECKERS, read_level
 from sunder.history.durations import duration_seconds
 from sunder.history.generator import Ask
@@ -25,6 +25,11 @@ SYNONYMS = {
     "session-guarantees": "session",
     "read-my-writes": "read-your-writes",
     "linearizability": "linearizable",
+}
+
+SIBLING_LIMITS = {
+    "siblings_max": re.compile(r"\s*at[\s_-]+most\s+([1-9]\d{0,8})\s+siblings?\s*"),
+    "clock_entries": re.compile(r"\s*clocks[\s_-]+of\s+([1-9]\d{0,8})\s+entr(?:y|ies)\s*"),
 }
 
 
@@ -64,8 +69,8 @@ def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     declared = database.levels.get(name, "eventual" if siblings else "linearizable")
     if isinstance(declared, dict | bool):
         return {"linearizability": read_level("linearizability", declared)}
-    levels, seconds_max, siblings_max = register_levels(declared)
-    if siblings_max and not siblings:
+    levels, seconds_max, limits = register_levels(declared)
+    if limits and not siblings:
         raise ValueError("it limits the siblings, but `write` takes no context, so the database keeps none")
     if siblings and (single := [level for level in ONE_VALUE if level in levels]):
         raise ValueError(
@@ -87,31 +92,32 @@ def declare_register(name: str, database: Declaration) -> dict[str, Any]:
     if kinds := [kind for kind in SESSION_KINDS if levels & {kind, "session"}]:
         found["sessions"] = {"kinds": kinds}
     if siblings:
-        found |= {
-            "lost_writes": "causal",
-            "siblings": {"siblings_max": siblings_max} if siblings_max else True,
-        }
+        found |= {"lost_writes": "causal", "siblings": limits or True}
         found |= {"resurrection": True} if converges else {}
     elif levels & {"no-lost-writes", "ordered-sequential"}:
         found["lost_writes"] = IN_REAL_TIME
+    elif "linearizability" not in found and "eventual" in levels:
+        found["lost_writes"] = BY_TIMESTAMPS if database.orders_by_clocks else IN_REAL_TIME
     elif "linearizability" not in found:
         found["lost_writes"] = UNORDERED if levels == {"converges"} else IN_SESSIONS
     return found
 
 
-def register_levels(guarantee: Any) -> tuple[set[str], float | None, int | None]:
-    """Returns the levels in the guarantee of a register, its limit for the convergence time in seconds, and the most
-    siblings that an answer may have. Raises ValueError if the guarantee is not valid.
+def register_levels(guarantee: Any) -> tuple[set[str], float | None, dict[str, int]]:
+    """Returns the levels in the guarantee of a register, its limit for the convergence time in seconds, and the
+    options of its `SiblingGuarantee`. Raises ValueError if the guarantee is not valid.
 
     >>> levels, seconds, siblings = register_levels("No lost writes, converges within 10 s, at most 5 siblings")
     >>> sorted(levels), seconds, siblings
-    (['converges', 'no-lost-writes'], 10.0, 5)
+    (['converges', 'no-lost-writes'], 10.0, {'siblings_max': 5})
     """
     parts = cast("list[Any]", guarantee) if isinstance(guarantee, list | tuple | set) else [guarantee]
-    levels, seconds_max, siblings_max = set[str](), None, None
+    levels, seconds_max, limits = set[str](), None, dict[str, int]()
     for part in re.split(r",(?: *and\b)?|\band\b", ",".join(map(str, parts)).lower()):
-        if most := re.fullmatch(r"\s*at[\s_-]+most\s+([1-9]\d{0,8})\s+siblings?\s*", part):
-            siblings_max = int(most[1])
+        if found := {
+            name: int(said[1]) for name, form in SIBLING_LIMITS.items() if (said := form.fullmatch(part))
+        }:
+            limits |= found
             continue
         words, limited, time = part.partition("within")
         level = "-".join(re.findall(r"[^\s_-]+", words)).removesuffix("-consistency")
@@ -128,7 +134,7 @@ def register_levels(guarantee: Any) -> tuple[set[str], float | None, int | None]
                     f'{part.strip()!r} is no possible limit; write one as in "converges within 10 s"'
                 )
         levels.add(level)
-    return levels or {"eventual"}, seconds_max, siblings_max
+    return levels or {"eventual"}, seconds_max, limits
 
 
 async def try_new_key(perform: Perform, guarantees: Mapping[str, Any], *, compares: bool) -> None:

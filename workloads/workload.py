@@ -65,6 +65,8 @@ class Declaration(NamedTuple):
     replicas_agree: bool
     compares_replicas: bool
     """Whether sunder can read this workload's keys through every node, and so judge their convergence."""
+    orders_by_clocks: bool = False
+    """Whether the database excludes faults on clocks, and so says that wall clocks order its writes."""
 
 
 Perform = Callable[[int, Ask], Awaitable[Op]]

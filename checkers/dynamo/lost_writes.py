@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 
 from sunder.checkers.figures.account import Account, accounts_of
-from sunder.checkers.figures.ending import Ending
+from sunder.checkers.figures.ending import Ending, View
 from sunder.checkers.figures.plain import plain_accounts_of
 from sunder.checkers.guarantees import Losses
 from sunder.checkers.kinds import Category, Kind
@@ -28,7 +28,6 @@ from sunder.checkers.registers.overwrites import (
     registers_of,
     write_text,
 )
-from sunder.checkers.registers.overwrites import get_found_value as value_found
 from sunder.checkers.registers.version_graph import Graph, Reply, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -40,6 +39,7 @@ from sunder.checkers.verdict import (
     anomaly,
     cap_list,
     conclude,
+    ids,
     impossible_value,
     value_text,
 )
@@ -94,8 +94,6 @@ class LostWrites(Checker):
             counts.acknowledged += len(account.graph.acknowledged)
             _find_impossible_values(account, found)
             counts.clobbered_in_order += 0 if mode == "causal" else len(account.missing)
-            if mode == "lww-skewed":
-                continue
             if account.doubt:
                 undecided.append(f"key {account.graph.key}: {account.doubt}")
             if account.lost:
@@ -115,21 +113,20 @@ class LostWrites(Checker):
         missing: list[Any] = []
         undecided: list[str] = []
         for key, account in plain_accounts_of(history).items():
-            register, views = account.register, account.views
+            register, view = account.register, account.view
             counts.acknowledged += len(register.acknowledged)
             found.include(register.impossible_values())
-            counts.keys_judged += bool(views and register.acknowledged)
-            wrong = account.list_wrongly_missing()
+            counts.keys_judged += bool(view.replies and register.acknowledged)
             if unordered:
-                counts.clobbered_in_order += len(wrong)
+                counts.clobbered_in_order += len(account.missing)
                 continue
-            if account.doubt and (wrong or not account.has_final_read):
+            if account.doubt:
                 undecided.append(f"key {key}: {account.doubt}")
-            if wrong and account.lost:
+            if (wrong := account.wrongly_missing) and view.can_prove_loss:
                 counts.lost_total += len(wrong)
                 missing += [get_written_value(write) for write in wrong if write.f != "delete"]
-                kind = "vanished" if value_found(views[-1]) is None else "rolled-back"
-                found.add(kind, [wrong[0].index], _explain_overwritten, register, kind, wrong, views, key=key)
+                kind = "vanished" if _get_last_value(view) is None else "rolled-back"
+                found.add(kind, [wrong[0].index], _explain_overwritten, register, kind, wrong, view, key=key)
         if not (undecided or counts.acknowledged):
             undecided.append("no write was acknowledged, so none could be lost")
         allowed = f"acknowledged writes that are gone ({counts.clobbered_in_order:,}); guarantee `no lost writes` to judge this"
@@ -146,12 +143,14 @@ class LostWrites(Checker):
         )
 
 
-def _explain_overwritten(
-    register: Overwrites, kind: str, lost: list[Operation], finals: list[Operation]
-) -> Anomaly:
+def _get_last_value(view: View) -> Any:
+    return next(iter(view.replies[0].ids), None)
+
+
+def _explain_overwritten(register: Overwrites, kind: str, lost: list[Operation], view: View) -> Anomaly:
     """Describes the first lost write of a plain register."""
-    write, final = lost[0], finals[-1]
-    left = value_found(final)
+    write, final, left = lost[0], view.replies[0].op, _get_last_value(view)
+    finals = [final] if view.is_early else [each.op for each in view.replies]
     nodes = ", ".join(sorted({read.node for read in finals if read.node}))
     through, where = f" by {write.node}" if write.node else "", f" through {nodes}" if nodes else ""
     fate = "find no value" if left is None else f"return the older value {value_text(left)}"
@@ -161,10 +160,15 @@ def _explain_overwritten(
         else ""
     )
     reads = "the final reads" if final.invoke.meta.get("final") else "the reads after its round"
-    message = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; {reads}{where} {fate}"
+    state = f"{reads}{where} {fate}"
+    shows: list[Step] = [(final, f"final state: {value_text(left)}")]
+    if final.f == "replica":
+        state = f"the final reads show it, but none of the replicas {nodes} stores it"
+        shows = [(each.op, f"stores {ids(each.ids)}") for each in view.replies]
+    message = f"Lost write: {write_text(write)} was acknowledged{through}, but is gone{later}; {state}"
     steps: list[Step] = [
         (write, "acknowledged, so it must stay until a newer write replaces it"),
-        (final, f"final state: {value_text(left)}"),
+        *shows,
         *(register.prove_outdated(left, NEVER, write) or ()),
     ]
     saw = [read for read in register.reads if register.only_source(read) is write]
@@ -295,6 +299,8 @@ def _explain_loss(history: History, account: Account, kind: str, id: Any, other:
                 fate = f"the older value {left} is left in its place"
         shows = next(view.op for view in account.views if left in view.ids)
         steps += [(other, role), (shows, f"shows {left}")]
+    if holders := account.list_holders(id):
+        fate = f"no read returns it in the end, although it is stored on {', '.join(holders)}"
     message = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"
     return anomaly(kind, graph.key, message, steps, context=context)
 

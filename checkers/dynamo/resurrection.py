@@ -3,8 +3,8 @@
 Judges the final reads. If the system guarantees that all replicas agree after these reads, also judges the data that each
 node holds afterwards.
 
-Earlier reads may show old values. If a key's vector clock lost entries, its old values are counted but not reported. A
-replica that never got the newer value is left to the checker `convergence`.
+Earlier reads may show old values. Those that a truncated vector clock explains are counted but not reported. A
+replica that never got the newer value is left to the checker `convergence`, if that makes the run invalid.
 """
 
 from collections.abc import Sequence
@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from sunder.checkers.dynamo.convergence import Convergence
 from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.overwrites import order_of
@@ -42,7 +43,7 @@ class Resurrection(Checker):
     rank = (Kind("resurrected", "Old value is back"),)
 
     def check(self, history: History) -> Verdict:
-        mode, judges_divergence = history.once(order_of), is_guaranteed(history, "convergence")
+        mode = history.once(order_of)
         after, primaries = _after(history), find_primaries(history)
         counts = ResurrectionCounts()
         found: list[Anomaly] = []
@@ -54,8 +55,8 @@ class Resurrection(Checker):
             counts.final_reads += graph.final is not None
             if covered and graph.final is None:
                 undecided.append(f"key {graph.key} had no successful final read")
-            views = _find_old_values(account, covered, after, judges_divergence=judges_divergence)
-            wrong = {id: view for id, view in views.items() if not graph.is_truncated_for(view)}
+            views = _find_old_values(history, account, covered, after)
+            wrong = {id: view for id, view in views.items() if not account.truncation.explains(id, view)}
             counts.truncated_anomalies += len(views) - len(wrong)
             if wrong and account.has_pending_hint:
                 undecided.append(f"key {graph.key} shows an old value, but a hint for it was pending")
@@ -96,7 +97,7 @@ def _find_replacing_writes(graph: Graph, mode: str, primaries: Sequence[str]) ->
 
 
 def _find_old_values(
-    account: Account, covered: dict[Any, Operation], after: Stage, *, judges_divergence: bool
+    history: History, account: Account, covered: dict[Any, Operation], after: Stage
 ) -> dict[Any, Operation]:
     """Returns the replaced values that are still visible, each with the first operation that shows it."""
     graph = account.graph
@@ -111,9 +112,18 @@ def _find_old_values(
     for op, ids in snapshots:
         for id in ids:
             is_old = id in covered and covered[id].end < op.index
-            if is_old and not (judges_divergence and account.is_only_behind(op, id)):
+            if is_old and not (account.is_only_behind(op, id) and history.once(_breaks_convergence)):
                 found.setdefault(id, op)
     return found
+
+
+def _breaks_convergence(history: History) -> bool:
+    """Whether the checker `convergence` makes the run invalid. In a run with windows, it judges only the last ones."""
+    header = history.header
+    counts = (
+        is_guaranteed(history, "convergence") and "convergence" not in header.waived and not header.windows
+    )
+    return counts and bool(Convergence().check(history).anomalies)
 
 
 def _explain(graph: Graph, view: Operation, id: Any, write: Operation) -> Anomaly:

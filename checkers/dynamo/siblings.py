@@ -1,8 +1,8 @@
 """Checks the siblings in each reply. Siblings are concurrent values of one key.
 
 No value may appear twice, or together with a newer value that replaced it. So there are never more siblings than
-concurrent writes. The accounts of the keys find such values, and say which of them a truncated vector clock excuses
-(checkers/figures/). This checker explains the others.
+concurrent writes. The accounts of the keys find such values, and say which of them a truncated vector clock explains
+(checkers/registers/truncation.py). This checker explains the others.
 """
 
 from typing import Any
@@ -44,13 +44,13 @@ class ReplyCounts(msgspec.Struct):
     keys_with_siblings: int
     """The number of keys with several values at the end. This is an anomaly only if one of the values had been replaced."""
     truncated_anomalies: int
-    """The number of replaced values that are not reported, because the key's vector clock had lost entries."""
+    """The number of replaced values that are not reported, because a truncated vector clock explains them."""
 
 
 class Siblings(Checker):
     name = "siblings"
     claim = "a read returns several values only if they were written concurrently"
-    kinds = {"excuse": "few answers need the excuse of a {}"}
+    kinds = {"siblings": claim, "excuse": "few answers need the excuse of a {}"}
     guarantee = bool | SiblingGuarantee
     judges_windows = True
     needs_final_reads = False
@@ -64,10 +64,10 @@ class Siblings(Checker):
     )
 
     def check(self, history: History) -> Verdict:
-        siblings_max = guarantee_of(history, self.name, SiblingGuarantee).siblings_max
+        guarantee = guarantee_of(history, self.name, SiblingGuarantee)
         accounts, found = accounts_of(history).values(), Findings(self)
         for account in accounts:
-            _explain_account(account, siblings_max, found)
+            _explain_account(account, guarantee.siblings_max, found)
         total = sum((each.siblings.counts for each in accounts), SiblingCounts())
         undecided = [
             f"key {each.graph.key} has an old sibling, but a hint for it was pending"
@@ -84,13 +84,16 @@ class Siblings(Checker):
             truncated_anomalies=total.excused,
         )
         scope = Scope.of_answers(history, "get", "put").counting(total.answers, "replies")
-        return conclude(
-            history, self, found, undecided, counts=counts, scope=scope, proofs=_doubt_the_excuse(total)
-        )
+        # The simulator sees the entries themselves, and `invariants` judges each truncation.
+        proofs = [] if history.header.simulated and guarantee.clock_entries else _doubt_the_excuse(total)
+        return conclude(history, self, found, undecided, counts=counts, scope=scope, proofs=proofs)
 
 
 def _doubt_the_excuse(total: SiblingCounts) -> list[Proof]:
-    """Adds an obligation of its own, so that a user who waives it still gets all other anomalies."""
+    """Answers do not show which entries a clock has dropped. So a run must not need the excuse often.
+
+    This is an obligation of its own, so that a user who waives it still gets all other anomalies.
+    """
     text = (
         f"{total.answers_excused:,} of the {total.answers_truncated:,} answers after a truncation of a vector "
         f"clock show a replaced value, with up to {total.most} siblings; a truncation excuses that, so the run "
@@ -131,6 +134,8 @@ def _explain_false_siblings(graph: Graph, reply: Reply, write: Any, ancestor: An
         f"False siblings: {reply.op.f} of {graph.key} (event {reply.op.index}) returned both {ancestor} and {write}, "
         f"although {write} had replaced {ancestor}"
     )
+    if graph.is_truncated_for(reply.op):
+        message += f"; the vector clock was truncated, but the entry of {ancestor} was not among the oldest of a full clock"
     return anomaly("false-concurrency", graph.key, message, steps)
 
 

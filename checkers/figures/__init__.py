@@ -9,26 +9,30 @@ Writes
     Each acknowledged write has exactly one `Fate`. It is lost if the last view of its key shows neither its value, nor
     a write, a delete or an expiry that explains its absence. A stale answer alone proves no loss.
 
-    The last view (ending.py) is what the replicas held at the end, or else the final reads. If a run ended before
-    both, it is sunder's last read after a round, and only earlier writes are judged. That read proves a loss only if
-    it is marked as settled. A write without a view is not judged. Neither is a missing write that may still exist, for
-    example in a pending hint.
+    A key has two views (ending.py), and a write must be in both. It must be readable: the final reads show it. If a run
+    ended before them, sunder's last read after a round judges the earlier writes, and proves a loss only if it is
+    marked as settled. It must also be stored, if all its copies were observed after the reads. So replicas can prove a
+    loss, but never refute one. A write without a view is not judged. Neither is a missing write that may still exist,
+    for example in a pending hint.
 
-    A loss that the guarantee allows is no anomaly, but it is a loss in the figure. With last-write-wins, a write is
-    lost if it began after all surviving writes had ended. In sets and carts, each write carries all earlier elements,
-    so the figure counts the added elements instead.
+    With last-write-wins, a write is lost if it began after all surviving writes had ended. In sets and carts, each write
+    carries all earlier elements, so the figure counts the added elements instead.
+
+    The figures name each lost write (writes.py). If the user has declared its cause, and that cause was present, it is
+    no anomaly, but still a loss in the figure. checkers/obligations.py lets no run be valid beside any other loss.
 
 Siblings
     A value is unresolved if an answer shows it twice, or beside a value that replaced it, or if the final read still
     shows it among siblings after an acknowledged write has replaced it. The figure counts each value once.
 
-    A database may report that it has truncated the vector clock of a key. That excuses a replaced value in the answers
-    from then on. It excuses no earlier answer, and no duplicate. Excused values stand beside the figure. If most
-    answers need the excuse, or if replaced values return routinely after a truncation, the obligation is open.
+    A database may report that it has truncated the vector clock of a key. That excuses a replaced value whose entry may
+    have been among the oldest of a full clock (checkers/registers/truncation.py). It excuses no earlier answer, and no
+    duplicate. Excused values stand beside the figure. If answers need the excuse routinely, the obligation is open,
+    except in the simulator, which checks the entries themselves.
 
 Old values
     A replaced value is resurrected if it is there at the end. But a replica that never got the newer value, while
-    another one has it, has diverged: no value came back.
+    another one has it, has diverged: no value came back. That counts only if `convergence` reports the difference.
 
 Convergence
     The time begins with each heal after which no harm hinders replication. checkers/health/agreement.py says how it is

@@ -7,11 +7,13 @@ from functools import cached_property
 from typing import Any
 
 from sunder.checkers.figures.counts import Fate
-from sunder.checkers.figures.ending import Audit, Ending
+from sunder.checkers.figures.ending import Ending, View
 from sunder.checkers.figures.siblings import SiblingAudit
 from sunder.checkers.registers.overwrites import order_of
+from sunder.checkers.registers.truncation import Truncation
 from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
 from sunder.history.history import History, Operation
+from sunder.timeline.clocks import Clocks
 from sunder.timeline.observations import keys_with_hints
 
 
@@ -31,24 +33,32 @@ class Account:
         return self.graph.key in self._history.once(keys_with_hints)
 
     @cached_property
+    def truncation(self) -> Truncation:
+        return Truncation(self._history, self.graph)
+
+    @cached_property
     def siblings(self) -> SiblingAudit:
-        return SiblingAudit(self._history, self.graph, has_pending_hint=self.has_pending_hint)
+        return SiblingAudit(
+            self._history, self.graph, self.truncation, has_pending_hint=self.has_pending_hint
+        )
 
     # The last view
 
     @cached_property
-    def _audit(self) -> Audit | None:
-        if self.graph.final_tried or self._ending.last.replicas:
-            return None
-        return self._ending.find_audit([each.op for each in self.graph.replies])
+    def _view(self) -> View:
+        """The first view that proves a loss which nothing allows, or else the last one."""
+        graph = self.graph
+        *first, last = self._ending.list_views(graph.key, graph.replies, final_tried=graph.final_tried)
+        for view in first:
+            missing = self._find_missing(view) if view.can_prove_loss else []
+            if not all(self._find_cause(graph.puts[id], view) for id in missing):
+                return view
+        return last
 
-    @cached_property
+    @property
     def views(self) -> list[Reply]:
         """The operations that show which values are left. The one that proves most comes first."""
-        if (audit := self._audit) is None:
-            return self._ending.list_views(self.graph)
-        later = [each for each in self.graph.replies if each.end > audit.read.index]
-        return sorted(later, key=lambda each: each.op is not audit.read)
+        return self._view.replies
 
     @cached_property
     def visible(self) -> set[Any]:
@@ -66,72 +76,93 @@ class Account:
         """Returns each operation that showed values of the key: the replies to clients, and then the nodes' holdings."""
         return self.graph.replies + self._ending.list_holdings(self.graph.key)
 
+    def list_holders(self, id: Any) -> list[str]:
+        """Returns the nodes that stored a value when they were last observed."""
+        last = self._ending.last
+        return sorted(node for node in last.replicas if id in last.holds(node, self.graph.key))
+
     # Writes
 
-    @cached_property
-    def _finals(self) -> list[Operation]:
-        return [read.op for read in self.graph.finals]
-
-    @cached_property
-    def _remaining(self) -> set[Any]:
-        """The values that are left, and those of the puts that the last view came too early to judge."""
-        if (audit := self._audit) is None:
-            return self.visible
-        return self.visible | {id for id in self.graph.begun if self.graph.puts[id].end > audit.read.index}
+    def _find_remaining(self, view: View) -> set[Any]:
+        """Returns the values that are left, and those of the puts that the view came too early to judge."""
+        graph, shown = self.graph, {id for each in view.replies for id in each.ids}
+        return (
+            shown | {id for id in graph.begun if graph.puts[id].end > view.until} if view.is_early else shown
+        )
 
     @cached_property
     def _expired(self) -> set[Any]:
         return self._history.once(Expiry).find_expired_ids(self.graph)
 
-    @cached_property
-    def missing(self) -> list[Any]:
-        """The ids of the acknowledged puts whose absence from the last view nothing explains."""
+    def _list_winners(self, view: View) -> list[Operation]:
+        """Returns the writes that may have been the last one."""
         graph = self.graph
-        missing = graph.list_missing(self._remaining, self._expired)
+        left = (id for id in self._find_remaining(view) | self._expired if id in graph.puts)
+        return sorted([*map(graph.puts.__getitem__, left), *graph.deletes], key=lambda op: op.index)
+
+    def _find_missing(self, view: View) -> list[Any]:
+        graph = self.graph
+        missing = graph.list_missing(self._find_remaining(view), self._expired)
         if not missing or self._history.once(order_of) == "causal":
             return missing
         # With last-write-wins, a write may overwrite any other that is not certainly newer.
-        winners = [graph.puts[id] for id in self._remaining | self._expired if id in graph.puts]
-        last_end = max((each.end for each in (*winners, *graph.deletes)), default=-1)
+        last_end = max((each.end for each in self._list_winners(view)), default=-1)
         return [id for id in missing if graph.puts[id].index > last_end]
 
     @cached_property
+    def missing(self) -> list[Any]:
+        """The ids of the acknowledged puts whose absence from the last view nothing explains."""
+        return self._find_missing(self._view)
+
+    def find_cause(self, put: Operation) -> str:
+        """Says why the guarantee allows that a put is missing. Returns "" if it does not."""
+        return self._find_cause(put, self._view)
+
+    def _find_cause(self, put: Operation, view: View) -> str:
+        is_skewed = self._history.once(order_of) == "lww-skewed"
+        return self._history.once(Clocks).explain_loss(put, self._list_winners(view)) if is_skewed else ""
+
+    @cached_property
+    def wrongly_missing(self) -> list[Any]:
+        """Those of `missing` whose loss the guarantee forbids."""
+        return [id for id in self.missing if not self.find_cause(self.graph.puts[id])]
+
+    @property
     def doubt(self) -> str:
-        """Says why the history proves neither that a write is lost, nor that none is. Empty if it proves one of them."""
-        is_open = self.missing or (self._audit and self.graph.acknowledged)
-        return self._ending.doubt(self.graph.key, self._finals) if is_open else ""
+        """Says why the history proves neither that the guarantee is broken, nor that it holds. Else it is empty."""
+        is_open = self.wrongly_missing or (self._view.is_early and self.graph.acknowledged)
+        return self._view.doubt if is_open else ""
 
     @property
     def lost(self) -> list[Any]:
-        """The ids of the acknowledged puts that are certainly lost."""
-        return self.missing if (self._audit and self._audit.is_settled) or not self.doubt else []
+        """Those of `wrongly_missing` that are certainly lost."""
+        return self.wrongly_missing if self._view.can_prove_loss else []
 
-    def list_fates(self) -> Iterator[tuple[Any, Fate]]:
-        """Yields the id of each acknowledged put with its fate."""
-        graph, missing = self.graph, {*self.missing}
-        has_view = self._audit or self._ending.has_view(graph.key, self._finals)
-        shown = graph.shown_by(self._remaining)
+    def list_fates(self) -> Iterator[tuple[Operation, Fate]]:
+        """Yields each acknowledged put with its fate."""
+        graph, view, missing = self.graph, self._view, {*self.missing}
+        has_view = view.is_early or self._ending.has_view(graph.key, graph.finals)
+        shown = graph.shown_by(self._find_remaining(view))
         for id, put in graph.acknowledged.items():
-            if not has_view or (self._audit and put.end > self._audit.read.index):
-                yield id, Fate.NOT_JUDGED
+            if not has_view or put.end > view.until:
+                yield put, Fate.NOT_JUDGED
             elif id in missing:
-                yield id, Fate.LOST if self.lost else Fate.NOT_JUDGED
+                yield put, Fate.LOST if view.can_prove_loss else Fate.NOT_JUDGED
             elif id in self.visible:
-                yield id, Fate.KEPT
+                yield put, Fate.KEPT
             elif id in shown:
-                yield id, Fate.REPLACED
+                yield put, Fate.REPLACED
             elif id in graph.deleted:
-                yield id, Fate.DELETED
+                yield put, Fate.DELETED
             else:
-                yield id, Fate.EXPIRED if id in self._expired else Fate.REPLACED
+                yield put, Fate.EXPIRED if id in self._expired else Fate.REPLACED
 
     # Old values
 
     def is_only_behind(self, view: Operation, id: Any) -> bool:
         """Whether the node of a view shows a replaced value only because it never got the newer one.
 
-        That needs a recorded difference between the nodes, which `convergence` reports, and no sign that this node had
-        dropped the value before.
+        That needs a recorded difference between the nodes, and no sign that this node had dropped the value before.
         """
         graph, node = self.graph, view.node
         if view.f != "get":

@@ -53,8 +53,8 @@ def list_fates(changes: Sequence[Operation], last: Operation | None) -> Iterator
             yield add, Fate.DELETED if add.invoke.value in removed else Fate.LOST
 
 
-def list_element_fates(history: History) -> Iterator[Fate]:
-    """Yields the fate of each acknowledged element of all sets and carts."""
+def list_element_fates(history: History) -> Iterator[tuple[Operation, Fate]]:
+    """Yields the acknowledged add of each element of all sets and carts, with its fate."""
     changes = history.by_key("add", "remove")
     for key, reads in reads_by_key(history).items():
-        yield from (fate for _, fate in list_fates(changes.get(key, ()), reads.last))
+        yield from list_fates(changes.get(key, ()), reads.last)

@@ -1,21 +1,44 @@
-"""What a run has seen of the nodes after the last heal: their replicas, their hints, and which of them answered."""
+"""What a run has seen after the last heal: the answers, the replicas, the hints, and which nodes answered."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from sunder.checkers.registers.version_graph import Graph, Reply
-from sunder.history.history import History, Operation
+from sunder.checkers.registers.version_graph import Reply
+from sunder.history.history import NEVER, History
 from sunder.history.op import READER, is_auditor
-from sunder.timeline.observations import STAGES, Stage, find_primaries, silent_hint_holders, stage
+from sunder.timeline.episodes import is_fault
+from sunder.timeline.observations import (
+    STAGES,
+    Stage,
+    find_primaries,
+    keys_with_hints,
+    silent_hint_holders,
+    stage,
+)
+
+NO_VIEW = "no final read succeeded, and not every primary replica was observed"
 
 
-class Audit(NamedTuple):
-    """A read after a round. With all later answers, it stands in for the final reads of a run that ended before them."""
+class View(NamedTuple):
+    """Operations that together show which values of a key are left. The one that proves most comes first."""
 
-    read: Operation
-    is_settled: bool
-    """Whether a write that these answers lack is lost. Otherwise, it may only be late."""
+    replies: list[Reply]
+    doubt: str
+    """Says why a write that they lack may still exist. Empty if it is lost."""
+    until: int = NEVER
+    """It judges the writes that ended before this event."""
+    is_settled: bool = False
+    """Whether it is a read after a round that proves a loss, although it cannot prove that there is none."""
+
+    @property
+    def can_prove_loss(self) -> bool:
+        return self.is_settled or not self.doubt
+
+    @property
+    def is_early(self) -> bool:
+        """Whether it stands in for the final reads of a run that ended before them."""
+        return self.until != NEVER
 
 
 class Ending:
@@ -28,52 +51,77 @@ class Ending:
         self.primaries = find_primaries(history)
         hints = {node: snapshot for seen in self.stages for node, snapshot in seen.hints.items()}
         self._pending = {key for snapshot in hints.values() for _, key, _ in snapshot.value}
+        self._pending_earlier = history.once(keys_with_hints)
         self._unseen = silent_hint_holders(history)
         self._steps = [op.index for op in history.nemesis]
-        self._stores: set[str] = set() if history.header.has_quorums else _find_final_nodes(history)
+        header = history.header
+        self._stores: set[str] = set() if header.has_quorums else _find_final_nodes(history)
+        has_faults = bool(header.families) or any(map(is_fault, history.nemesis))
+        self._may_hide_hints = set(header.nodes if has_faults and not hints else ())
+        """The nodes that may keep hints which sunder cannot see."""
 
-    def list_views(self, graph: Graph) -> list[Reply]:
-        """Returns the operations that show which values are left: the final reads, latest first, and then the last
-        observations of the nodes. Leaves out the reads if all primary replicas were observed later."""
-        last = max((read.end for read in graph.finals), default=-1)
-        seen = [self.last.replicas.get(node) for node in self.primaries.get(graph.key, ())]
-        is_stale = bool(seen) and all(snapshot is not None and snapshot.index >= last for snapshot in seen)
-        held = [Reply(op, tuple(self.last.holds(node, graph.key))) for node, op in self.last.replicas.items()]
-        return held if is_stale else [*reversed(graph.finals), *held]
+    def list_views(self, key: Any, replies: Sequence[Reply], *, final_tried: bool) -> list[View]:
+        """Returns the views of a key: what clients can read, and what the replicas store.
 
-    def find_audit(self, reads: Sequence[Operation]) -> Audit | None:
-        """Returns sunder's last reads of a key after a round. `reads` are all successful reads of the key, in order."""
-        own = [
-            op for op in reads if op.f == "get" and (is_auditor(op.process) or op.invoke.meta.get("settled"))
+        A write must be in each of them, so the replicas never refute the answers. If no view proves a loss, the last one
+        decides. `replies` are all answers about the key, in order.
+        """
+        finals = [
+            each for each in reversed(replies) if each.op.f == "get" and each.op.invoke.meta.get("final")
         ]
+        doubt = self._find_doubt(key, finals)
+        early = None if final_tried else self._find_audit(replies)
+        hinted = "a hint was still pending before the final reads" if key in self._pending_earlier else ""
+        readable = early or View(finals, doubt or hinted if finals else doubt or NO_VIEW)
+        if not self.last.replicas:
+            return [readable]
+        primaries = self.primaries.get(key, ())
+        copies = ((op, self.last.holds(node, key)) for node, op in self.last.replicas.items())
+        held = [Reply(op, tuple(ids)) for op, ids in copies if ids or op.node in primaries]
+        last = max((read.end for read in finals), default=-1)
+        is_complete = self._shows_all_copies(key) and all(
+            self.last.replicas[node].index >= last for node in primaries
+        )
+        return [readable, View(held if is_complete else [*finals, *held], doubt)]
+
+    def _find_audit(self, replies: Sequence[Reply]) -> View | None:
+        """Returns sunder's last read of a key after a round, with all later answers."""
+        reads = (each.op for each in replies if each.op.f == "get")
+        own = [op for op in reads if is_auditor(op.process) or op.invoke.meta.get("settled")]
         if not own:
             return None
         at = bisect_left(self._steps, own[-1].index)
         began = self._steps[at - 1] if at else -1
-        settled = (op for op in own if op.index > began and op.invoke.meta.get("settled"))
-        first = next(settled, None)
-        return Audit(first or own[-1], is_settled=first is not None)
+        settled = next((op for op in own if op.index > began and op.invoke.meta.get("settled")), None)
+        read = settled or own[-1]
+        later = sorted(
+            (each for each in replies if each.end > read.index), key=lambda each: each.op is not read
+        )
+        return View(
+            later, self._find_doubt(read.key, ()) or NO_VIEW, read.index, is_settled=settled is not None
+        )
 
     def list_holdings(self, key: Any) -> list[Reply]:
         """Returns what each node held of a key, in each stage."""
         return [Reply(op, tuple(s.holds(node, key))) for s in self.stages for node, op in s.replicas.items()]
 
-    def has_view(self, key: Any, finals: Sequence[Operation]) -> bool:
-        """Whether a final read has succeeded, or every primary replica was observed."""
-        known = self.primaries.get(key, ())
-        return bool(finals) or (bool(known) and all(primary in self.last.replicas for primary in known))
+    def has_view(self, key: Any, finals: Sequence[Reply]) -> bool:
+        """Whether a final read has succeeded, or every copy was observed."""
+        return bool(finals) or self._shows_all_copies(key)
 
-    def doubt(self, key: Any, finals: Sequence[Operation]) -> str:
-        """Says why a write that seems lost may still exist. `finals` are the successful final reads of the key."""
-        if finals and (unread := sorted(self._stores - {read.node for read in finals})):
+    def _shows_all_copies(self, key: Any) -> bool:
+        """Whether every primary replica was observed, and no fallback node may have a hint that sunder cannot see."""
+        known = {*self.primaries.get(key, ())}
+        return bool(known) and known <= self.last.replicas.keys() and self._may_hide_hints <= known
+
+    def _find_doubt(self, key: Any, finals: Sequence[Reply]) -> str:
+        if finals and (unread := sorted(self._stores - {read.op.node for read in finals})):
             return f"a write is missing, but {', '.join(unread)} answered no final read and may still have it"
         if key in self._pending:
             return "a hint was still pending at the last observation"
         if self._unseen:
             return f"{', '.join(self._unseen)} never answered when asked for hints"
-        if not self.has_view(key, finals):
-            return "no final read succeeded, and not every primary replica was observed"
-        return ""
+        return "" if self.has_view(key, finals) else NO_VIEW
 
 
 def _find_final_nodes(history: History) -> set[str]:

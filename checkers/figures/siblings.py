@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from sunder.checkers.figures.counts import SiblingCounts
 from sunder.checkers.health.restore import Restored, restores
+from sunder.checkers.registers.truncation import Truncation
 from sunder.checkers.registers.version_graph import Graph, Reply
 from sunder.history.history import History, Operation
 
@@ -22,8 +23,10 @@ class FalsePair(NamedTuple):
 class SiblingAudit:
     """Examines each reply of one key on its own, because a coordinator may answer before a newer write has arrived."""
 
-    def __init__(self, history: History, graph: Graph, *, has_pending_hint: bool) -> None:
-        self._graph = graph
+    def __init__(
+        self, history: History, graph: Graph, truncation: Truncation, *, has_pending_hint: bool
+    ) -> None:
+        self._graph, self._truncation = graph, truncation
         self.several = [reply for reply in graph.replies if len(reply.ids) > 1]
         """The replies with siblings."""
         self.false_pairs: list[FalsePair] = []
@@ -46,12 +49,11 @@ class SiblingAudit:
         for reply in self.several:
             if not (ancestors := covers.find_replaced(reply.ids, reply.ids)):
                 continue
-            if graph.is_truncated_for(reply.op):
-                self._excuse(reply, ancestors)
+            if not (ancestors := self._drop_excused(reply, ancestors)):
                 continue
             here = set(reply.ids)
             new = here - before  # the others were in the previous reply, so they are already compared
-            before = here
+            before = set[Any]() if reply.op.index in self._excused_replies else here
             for ancestor in ancestors:
                 for write in here if ancestor in new else new:
                     pair = write, ancestor
@@ -66,24 +68,32 @@ class SiblingAudit:
         paired = {*graph.descent.find_replaced(known, known)}
         writes = ((id, graph.replacing_writes.get(id)) for id in known if id not in paired)
         left = {id: write for id, write in writes if write is not None and write.end < final.op.index}
-        if left and graph.is_truncated_for(final.op):
-            self._excuse(final, [*left])
-        elif has_pending_hint:
+        left = {id: left[id] for id in self._drop_excused(final, [*left])}
+        if has_pending_hint:
             self.is_waiting = bool(left)
         else:
             self.left = left
 
-    def _excuse(self, reply: Reply, ids: Sequence[Any]) -> None:
-        self._excused.update(ids)
-        self._excused_replies.add(reply.op.index)
+    def _drop_excused(self, reply: Reply, replaced: Sequence[Any]) -> list[Any]:
+        """Returns the replaced values of a reply that no truncation explains, and counts the others."""
+        excused = {id for id in replaced if self._truncation.explains(id, reply.op)}
+        if excused:
+            self._excused |= excused
+            self._excused_replies.add(reply.op.index)
+        return [id for id in replaced if id not in excused]
+
+    @cached_property
+    def unresolved(self) -> set[Any]:
+        """The values that an answer showed twice, or although they had been replaced."""
+        found = {*self.left, *(pair.ancestor for pair in self.false_pairs)}
+        for reply in self.several:
+            if len(set(reply.ids)) < len(reply.ids):
+                found.update(id for id, times in Counter(reply.ids).items() if times > 1)
+        return found
 
     @cached_property
     def counts(self) -> SiblingCounts:
-        graph = self._graph
-        unresolved = {*self.left, *(pair.ancestor for pair in self.false_pairs)}
-        for reply in self.several:
-            if len(set(reply.ids)) < len(reply.ids):
-                unresolved.update(id for id, times in Counter(reply.ids).items() if times > 1)
+        graph, unresolved = self._graph, self.unresolved
         truncated = (reply for reply in graph.replies if graph.is_truncated_for(reply.op))
         return SiblingCounts(
             unresolved=len(unresolved),

@@ -26,8 +26,9 @@ WRITES = ("put", "delete", "cas")
 MAY_RECONNECT = (*UNSENT, *DEFECTS, "client-killed", "client-exited")
 """After a refusal of these classes, the client may have a new connection."""
 
-IN_REAL_TIME, IN_SESSIONS, UNORDERED = "register", "register-causal", "register-unordered"
-"""The guarantees of `lost_writes` for plain registers."""
+IN_REAL_TIME, BY_TIMESTAMPS = "register", "register-skewed"
+IN_SESSIONS, UNORDERED = "register-causal", "register-unordered"
+"""The guarantees of `lost_writes` for plain registers. `BY_TIMESTAMPS` is real time, as far as wall clocks show it."""
 
 Source = Operation | None
 """The write of a value. None stands for the initial value of the register."""
@@ -45,7 +46,7 @@ def order_of(history: History) -> str:
 
 def is_plain(history: History) -> bool:
     """Whether every write overwrites the register, so that there are no siblings."""
-    return order_of(history) in (IN_REAL_TIME, IN_SESSIONS, UNORDERED)
+    return order_of(history) in (IN_REAL_TIME, BY_TIMESTAMPS, IN_SESSIONS, UNORDERED)
 
 
 def sessions_of(history: History) -> Callable[[Operation], Any]:

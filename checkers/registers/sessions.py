@@ -21,6 +21,7 @@ from sunder.checkers.guarantees import SessionGuarantee, guarantee_of
 from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.overwrites import is_plain, sessions_of
 from sunder.checkers.registers.register_sessions import LABELS, RegisterSessions
+from sunder.checkers.registers.truncation import Truncation
 from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -127,7 +128,7 @@ class Sessions(Checker):
             counts.reads, counts.reads_judged = plain.reads, plain.reads_judged
         else:
             for graph in version_graphs(history).values():
-                _Judge(graph, guarantee, most, counts, found, history.once(sessions_of)).run()
+                _Judge(history, graph, guarantee, most, counts, found).run()
         scope = Scope.of_answers(history, "get").counting(counts.reads_judged, "reads")
         return conclude(history, self, found, _explain_undecided(counts, most), counts=counts, scope=scope)
 
@@ -212,14 +213,15 @@ class _Judge:
 
     def __init__(
         self,
+        history: History,
         graph: Graph,
         guarantee: SessionGuarantee,
         most: Limits,
         counts: SessionCounts,
         found: Findings,
-        session: Callable[[Operation], Process],
     ) -> None:
-        self._session = session
+        self._session: Callable[[Operation], Process] = history.once(sessions_of)
+        self._truncation = Truncation(history, graph)
         self._graph = graph
         self._guarantee = guarantee
         self._most = most
@@ -316,7 +318,7 @@ class _Judge:
         """Reports each violation only once."""
         if kind in (*self._guarantee.kinds, "stale-read") and (kind, subject) not in self._reported:
             self._reported.add((kind, subject))
-            if self._graph.is_truncated_for(read):
+            if id in (read.value or ()) and self._truncation.explains(id, read):
                 self._counts.truncated_anomalies += 1
                 return
             put = self._graph.puts[id]

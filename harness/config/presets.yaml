@@ -248,7 +248,6 @@ pruned-clocks:
   rate: 100
   keys: 2
   nodes: 7 # use more nodes, so that more of them write each key
-  waive: excuse:truncation # most answers come after a truncation, which excuses replaced values
   options:
     antientropy.RANGES_MAX: 4
     config.clock_entries_max: 2

@@ -4,21 +4,21 @@
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
 from copy import copy
+from functools import partial
 from typing import NamedTuple
 
 import msgspec
 
 from sunder.checkers import registry, running
-from sunder.checkers.figures.counts import NOTHING_MEASURED
+from sunder.checkers.figures.counts import NOTHING_MEASURED, Figures
 from sunder.checkers.figures.measure import measure
 from sunder.checkers.health import deviations, gaps, overload
 from sunder.checkers.obligations import (
     HARNESS,
     PROGRESS,
-    Decision,
     MayExplain,
     checker_of,
     decide,
@@ -73,10 +73,13 @@ def judge(
         history, prepare_header(history.header, chosen, waived, is_run=bool(history.phases))
     )
     verdicts = running.check_all(history, select_needed_checkers(history), around=around, witnesses=witnesses)
-    decision, figures = conclude(history, verdicts, error), NOTHING_MEASURED
-    with suppress(OverBudget), around("figures"):
-        figures = measure(history, decision.checks)
-    return Judgement.of(decision, figures)
+
+    def measure_in_time(checks: Sequence[Verdict]) -> Figures:
+        with suppress(OverBudget), around("figures"):
+            return measure(history, checks)
+        return NOTHING_MEASURED
+
+    return conclude(history, verdicts, error, measure_in_time)
 
 
 def prepare_header(
@@ -90,8 +93,16 @@ def prepare_header(
     return with_waivers(with_checkers(header, chosen or ()), waived)
 
 
-def conclude(history: History, verdicts: Sequence[Verdict], error: HarnessError | None = None) -> Decision:
-    """Returns the decision that follows from the verdicts of the checkers, and from the errors of sunder."""
+def conclude(
+    history: History,
+    verdicts: Sequence[Verdict],
+    error: HarnessError | None = None,
+    measure: Callable[[Sequence[Verdict]], Figures] = lambda checks: NOTHING_MEASURED,
+) -> Judgement:
+    """Returns the decision that follows from the verdicts of the checkers, the figures, and the errors of sunder.
+
+    `measure` gets the verdicts, once it is known which of them count.
+    """
     header = history.header
     causes = [*list_harness_errors(history)]
     broken = [harness_error(each.text) for each in [*filter(None, [error]), *causes][:1]]
@@ -100,10 +111,14 @@ def conclude(history: History, verdicts: Sequence[Verdict], error: HarnessError 
     first = min((each for each in causes if each.spoils), key=lambda each: each.since, default=None)
     doubt = first and _doubt_later_events(history, first)
     doubts = [*deviations.list_doubts(history), *gaps.list_doubts(history), *overload.list_doubts(history)]
-    decision = decide(header.obligations, [*broken, *verdicts], header.waived, failure=doubt, doubts=doubts)
+    decide_by = partial(
+        decide, header.obligations, [*broken, *verdicts], header.waived, failure=doubt, doubts=doubts
+    )
+    figures = measure(decide_by().checks)
+    decision = decide_by(figures=figures)
     if sabotage := explain_sabotage(header.config.get(SABOTAGE)):
-        return msgspec.structs.replace(decision, message=f"{decision.message.rstrip('.')}. {sabotage}.")
-    return decision
+        decision = msgspec.structs.replace(decision, message=f"{decision.message.rstrip('.')}. {sabotage}.")
+    return Judgement.of(decision, figures)
 
 
 def _doubt_later_events(history: History, error: HarnessError) -> MayExplain:

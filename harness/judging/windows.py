@@ -24,6 +24,7 @@ from bisect import bisect_left
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Any, cast
@@ -32,8 +33,8 @@ import msgspec
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from sunder.checkers.figures.counts import ReadCounts, SiblingCounts, WriteCounts, add_counts
-from sunder.checkers.figures.measure import count_reads, count_siblings, count_writes, measure_convergence
+from sunder.checkers.figures.counts import NOTHING_MEASURED, Figures, add_counts
+from sunder.checkers.figures.measure import count_reads, measure_convergence, measure_siblings, measure_writes
 from sunder.checkers.obligations import checker_of, decide
 from sunder.checkers.registry import CHECKERS, find_checker
 from sunder.checkers.running import check_all, run_checker
@@ -41,7 +42,6 @@ from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import ANOMALIES_MAX, Valid, Verdict, mark_met, reason_of
 from sunder.harness.judging import verdicts
 from sunder.harness.judging.health_sample import HealthSample
-from sunder.harness.judging.result import Judgement
 from sunder.harness.judging.verdicts import Judged
 from sunder.history import plural
 from sunder.history.excerpt import Excerpt
@@ -91,14 +91,12 @@ class _Window:
     __slots__ = (
         "answers",
         "events",
+        "figures",
         "had_companions",
         "number",
         "places",
-        "reads",
         "running",
-        "siblings",
         "verdicts",
-        "writes",
     )
 
     def __init__(self, number: int) -> None:
@@ -112,9 +110,7 @@ class _Window:
         self.verdicts: dict[str, Verdict] = {}
         """The verdicts on this window that are not valid, by checker."""
         self.had_companions = False
-        self.writes: WriteCounts | None = None
-        self.siblings: SiblingCounts | None = None
-        self.reads: ReadCounts | None = None
+        self.figures = NOTHING_MEASURED
 
     def list_places(self) -> list[tuple[int, int]]:
         return [*zip(self.places[::2], self.places[1::2], strict=True)]
@@ -242,14 +238,19 @@ class WindowJudge:
         # An error casts doubt on witnesses that end after it, so load them.
         if error or any(verdicts.list_harness_errors(sample)):
             sample = self._illustrate(found)
-        decision = verdicts.conclude(sample, found, error)
-        figures = replace(
-            measure_convergence(ending, {each.checker: each for each in decision.checks}),
-            writes=add_counts(each.writes for each in self._windows.values()),
-            siblings=add_counts(each.siblings for each in self._windows.values()),
-            reads=add_counts(each.reads for each in self._windows.values()),
+        decision = verdicts.conclude(sample, found, error, partial(self._measure, ending))
+        return Judged(decision, self._illustrate(decision.checks))
+
+    def _measure(self, ending: History, checks: Sequence[Verdict]) -> Figures:
+        own = [each.figures for each in self._windows.values()]
+        return replace(
+            measure_convergence(ending, {each.checker: each for each in checks}),
+            writes=add_counts(each.writes for each in own),
+            lost=tuple(write for each in own for write in each.lost),
+            siblings=add_counts(each.siblings for each in own),
+            unresolved=tuple(write for each in own for write in each.unresolved),
+            reads=add_counts(each.reads for each in own),
         )
-        return Judged(Judgement.of(decision, figures), self._illustrate(decision.checks))
 
     # Reading
 
@@ -394,8 +395,13 @@ class WindowJudge:
                 self._note(window, verdict if part is history else _without_stand_ins(history, verdict))
         judged = {name: verdict for name, (verdict, _) in found.items()}
         # An auditor's read that looks wrong may only have been stale, so it counts no loss.
-        window.writes = count_writes(ended if window.verdicts.keys().isdisjoint(names) else history, judged)
-        window.siblings, window.reads = count_siblings(history, judged), count_reads(judged)
+        writes = measure_writes(ended if window.verdicts.keys().isdisjoint(names) else history, judged)
+        window.figures = replace(
+            measure_siblings(history, judged),
+            writes=writes.writes,
+            lost=writes.lost,
+            reads=count_reads(judged),
+        )
 
     def _cover(self, verdict: Verdict, *, is_counted: bool) -> None:
         """Adds the scope of a valid window to that of the run. A window that is judged again counts once."""

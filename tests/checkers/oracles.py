@@ -95,6 +95,34 @@ def _truncated(history: History, key: Any, answer: Operation | None = None) -> b
     return any(o.type == "ok" and o.meta.get("truncated") for o in ops)
 
 
+def _is_excused(history: History, key: Any, v: Any, answer: Operation) -> bool:
+    """Whether a clock of two entries may have been full without that of v, before this answer."""
+    puts = _puts(history, key)
+    if v not in puts or not _truncated(history, key, answer):
+        return False
+    put, context = puts[v], _context(puts, puts[v]) if puts[v].possible else ()
+    since = [(o, ids) for o, ids in _replies(history, key) if o.end > put.index]
+    has_tombstone = any(o.meta.get("tombstone") and o.index < answer.end for o, _ in since)
+    writes = [p for p in puts.values() if p.possible and p is not put] + _deletes(history, key, "ok", "info")
+    rivals = sum(bool(p.invoke.meta.get("ttl_seconds")) and p.index < answer.end for p in puts.values())
+    rivals *= max(1, len(history.header.nodes))
+    for w in writes:
+        is_known = w.f == "put" and w.invoke.value in _anc(puts, context)
+        is_older = is_known or any(w.complete and w.complete.index < puts[each].index for each in context)
+        is_shown = w.f == "put" and any(w.invoke.value in ids for _, ids in since)
+        if not is_older or is_shown or _are_close(history, w, put):
+            rivals += w.index < answer.end
+        else:
+            rivals += w.f == "delete" and has_tombstone
+    return rivals >= 2
+
+
+def _are_close(history: History, earlier: Operation, later: Operation) -> bool:
+    """Whether the clocks in containers may misorder two writes. These histories have no faults on clocks."""
+    apart_ns = later.invoke.time - (earlier.complete or earlier.invoke).time
+    return history.header.world == "docker" and apart_ns < 1e6
+
+
 # Observations of single nodes.
 
 
@@ -168,32 +196,35 @@ def lost_writes(history: History) -> Expected:
         nodes = _primaries(history).get(key) or []
         final_end = max((o.end for o, _ in _finals(history, key)), default=-1)
         seen_since = nodes and all(n in _last(history) and _last(history)[n].index > final_end for n in nodes)
-        visible: set[Any] = set()
-        if not seen_since:
-            visible |= {id for _, ids in _finals(history, key) for id in ids}
-        visible |= {id for o in _last(history).values() for id in o.value.get(key, [])}
-        lost: set[Any] = set()
-        for id, put in puts.items():
-            deleted = any(id in _anc(puts, _context(puts, d)) for d in _deletes(history, key, "ok", "info"))
-            expired = id in _expired(history, puts)
-            if put.type == "ok" and id not in _anc(puts, visible) and not deleted and not expired:
-                lost.add(id)
-        if mode != "causal":
-            here = [puts[v] for v in visible | _expired(history, puts) if v in puts]
-            winners = here + _deletes(history, key, "ok", "info")
-            lost = {id for id in lost if all(w.end < puts[id].index for w in winners)}
-            if mode == "lww-skewed":
-                continue
-        if lost and _doubt(history, key):
+        read = {id for _, ids in _finals(history, key) for id in ids}
+        stored = {id for o in _last(history).values() for id in o.value.get(key, [])}
+        visible, doubt = read, _doubt(history, key) or _owed(history, key) or not _finals(history, key)
+        if _last(history) and (doubt or not _missing(history, key, read)):
+            visible, doubt = stored if seen_since else stored | read, _doubt(history, key)
+        lost = _missing(history, key, visible)
+        if lost and doubt:
             undecided = True
             continue
         for id in lost:
             others = lost - {id}
             if mode == "causal" and not any(id in _anc(puts, _context(puts, puts[o])) for o in others):
                 found.add((_how(history, key, puts, id, visible), key, id))
-            elif mode == "lww":
+            elif mode != "causal":
                 found.add(("clobbered-in-order" if visible & set(puts) else "vanished", key, id))
     return _expected(found, undecided)
+
+
+def _missing(history: History, key: Any, visible: set[Any]) -> set[Any]:
+    """Returns the acknowledged puts that the guarantee does not allow to be absent beside these values."""
+    mode, puts = history.header.guarantees.get("lost_writes") or "causal", _puts(history, key)
+    deletes, expired = _deletes(history, key, "ok", "info"), _expired(history, puts)
+    covered = _anc(puts, visible).union(expired, *(_anc(puts, _context(puts, d)) for d in deletes))
+    lost = {id for id, put in puts.items() if put.type == "ok" and id not in covered}
+    if mode == "causal":
+        return lost
+    winners = [puts[v] for v in visible | expired if v in puts] + deletes
+    lost = {id for id in lost if all(w.end < puts[id].index for w in winners)}
+    return {id for id in lost if mode == "lww" or not any(_are_close(history, w, puts[id]) for w in winners)}
 
 
 def _expired(history: History, puts: dict[Any, Operation]) -> set[Any]:
@@ -240,8 +271,11 @@ def siblings(history: History) -> Expected:
                 covering = _covering(history, key, puts, v)
                 if not beside and any(w.end < final.index for w in covering):
                     old.append((final, ("unresolved", key, v)))
-        excused |= {o.index for o, _ in old if _truncated(history, key, o)}
-        found |= {each for o, each in old if not _truncated(history, key, o)}
+        for o, each in old:
+            if _is_excused(history, key, each[2] if each[0] == "unresolved" else each[2][1], o):
+                excused.add(o.index)
+            else:
+                found.add(each)
     sure = {f for f in found if f[0] != "unresolved" or not _owed(history, f[1])}
     return _expected(sure, not answers or sure != found or 2 * len(excused) > answers)
 
@@ -293,7 +327,7 @@ def resurrection(history: History) -> Expected:
             unread = unread or not _finals(history, key)
             showing = (o for o, ids in observations if v in ids and any(w.end < o.index for w in covering))
             back = next((o for o in showing if not _is_behind(history, key, o, v)), None)
-            if back and not _truncated(history, key, back):
+            if back and not _is_excused(history, key, v, back):
                 found.add(("resurrected", key, v))
     sure = {f for f in found if not _owed(history, f[1])}
     return _expected(sure, not read or unread or not anything or sure != found)
@@ -306,7 +340,7 @@ def _is_behind(history: History, key: Any, observation: Operation, v: Any) -> bo
         holds = {n: v in o.value.get(key, []) for n, o in _replicas(history, stage).items() if n in nodes}
         if observation.f == "get" or not holds.get(observation.node) or all(holds.values()):
             return False
-    return bool(history.header.guarantees.get("convergence"))
+    return bool(history.header.guarantees.get("convergence")) and convergence(history).valid is Valid.INVALID
 
 
 def _same_primary(history: History, key: Any, put: Operation, delete: Operation) -> bool:
@@ -426,6 +460,8 @@ def sessions(history: History) -> Expected:
             for d in _deletes(history, key, "ok"):
                 if d.end < read.index and reach(d) + reach(read) > n:
                     for v in shown & _anc(puts, _context(puts, d)):
+                        if _is_excused(history, key, v, read):
+                            continue
                         if d.process == read.process:
                             wrong.add(("read-your-writes", key, (read.process, v)))
                         elif regular:
@@ -438,8 +474,7 @@ def sessions(history: History) -> Expected:
                     if since < read.index and v not in _anc(puts, _context(puts, w)) and lacks(v, r):
                         kind = "monotonic-writes" if puts[v].process == w.process else "writes-follow-reads"
                         wrong.add((kind, key, (w.invoke.value, v)))
-            if not _truncated(history, key, read):
-                found |= wrong
+            found |= wrong
     return _expected(found, not judged)
 
 

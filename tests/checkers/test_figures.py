@@ -16,6 +16,7 @@ from replica_scenes import (
     probe,
     put,
     replica,
+    skew,
 )
 from tiny_histories import ELEMENTS, REGISTERS
 
@@ -58,9 +59,12 @@ class TestWrites:
         assert (figures.writes, anomalies) == (WriteCounts(not_judged=1), [])
         assert describe_figures(figures)["lost writes"] == "unknown, because none of 1 could be judged"
 
-    @pytest.mark.parametrize("guarantee", ["lww-skewed", "register-unordered", "register-causal"])
+    @pytest.mark.parametrize(
+        "guarantee", ["lww-skewed", "register-skewed", "register-unordered", "register-causal"]
+    )
     def test_a_loss_that_the_guarantee_allows_is_still_a_loss(self, guarantee):
-        figures, anomalies = judge(put(1), put(2), final(1), checkers=["lost_writes"], lost_writes=guarantee)
+        scene = skew(), put(1), put(2), final(1)
+        figures, anomalies = judge(*scene, checkers=["lost_writes"], lost_writes=guarantee)
         assert (figures.writes, anomalies) == (WriteCounts(kept=1, lost=1), [])
 
     @pytest.mark.parametrize("guarantee", ["causal", "register"])
@@ -133,16 +137,17 @@ class TestSiblings:
         assert len(anomalies) == 3
 
     def test_excused_values_stand_beside_the_figure(self):
-        figures, _ = judge(put(1), put(2, 1), get(1, 2), put(3, 2, truncated=True), get(1, 2, 3), final(3))
+        late = put(3, 2), put(4, 3, truncated=True), get(1, 2, 4), final(4)
+        figures, _ = judge(put(1), put(2, 1), get(1, 2), *late)
         assert describe_figures(figures)["unresolved siblings"] == "1 (and 1 excused by truncated clocks)"
 
     @pytest.mark.parametrize(("returning", "expected"), [(7, "valid"), (8, "unknown")])
     def test_a_truncation_does_not_excuse_that_replaced_values_return_routinely(self, returning, expected):
-        before = [put(0), *[get(0)] * 50]
+        before = [put(0), put(1, 0), *[get(1)] * 50]
         after = [
             each
-            for id in range(1, returning + 1)
-            for each in (put(id, id - 1, truncated=True), get(id - 1, id))
+            for id in range(2, returning + 2)
+            for each in (put(id, id - 1, truncated=True), get(id - 2, id))
         ]
         assert check_all(make_history([*before, *after]), ["siblings"])[0].valid == expected
 
@@ -152,7 +157,8 @@ class TestSiblings:
 
 
 class TestOldValues:
-    DIFFERENT = probe("answer", [1], "n2", key="x"), final(2, node="n1"), final(1, node="n2")
+    ANSWERS = probe("answer", [2], "n1", key="x") + probe("answer", [1], "n2", key="x")
+    DIFFERENT = ANSWERS, final(2, node="n1"), final(1, node="n2")
 
     @pytest.mark.parametrize(
         ("between", "expected"),
@@ -221,4 +227,5 @@ class TestLaws:
             NEMESIS, "invoke", "skew", value={"offsets": {"n1": 1}}, meta={"family": "clock"}, time=time
         )
         events[at:at] = [asked, replace(asked, type="fail", error="no effect")]
-        assert measure_all(history.with_events(events))[0] == measure_all(history)[0]
+        with_fault, without = (measure_all(each)[0] for each in (history.with_events(events), history))
+        assert (with_fault.writes, with_fault.siblings) == (without.writes, without.siblings)

@@ -99,9 +99,14 @@ def test_without_a_final_read_no_write_is_proved_to_be_kept() -> None:
     assert verdict.valid is Valid.UNKNOWN
 
 
-def test_an_eventual_register_may_order_writes_as_it_likes_unless_a_writer_knew_the_value() -> None:
-    assert kinds("0 put x 1; 1 put x 2; f get x 1", "eventual") == set()
-    assert kinds("0 put x 1; 1 get x 1; 1 put x 2; f get x 1", "eventual") == {"rolled-back"}
+def test_an_eventual_register_loses_no_write_against_an_older_one() -> None:
+    assert kinds("0 put x 1; 1 put x 2; f get x 1", "eventual") == {"rolled-back"}
+
+
+def test_a_register_with_sessions_may_order_writes_as_it_likes_unless_a_writer_knew_the_value() -> None:
+    level = "converges, monotonic reads"
+    assert kinds("0 put x 1; 1 put x 2; f get x 1", level) == set()
+    assert kinds("0 put x 1; 1 get x 1; 1 put x 2; f get x 1", level) == {"rolled-back"}
 
 
 def test_convergence_alone_says_that_it_does_not_judge_a_loss() -> None:

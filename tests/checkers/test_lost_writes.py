@@ -62,12 +62,14 @@ def test_every_small_history_loses_exactly_the_puts_that_nothing_covers() -> Non
         ([final(1), replica("n1"), replica("n2")], "vanished"),
         ([final(1), replica("n1")], "valid"),
         ([final(1), replica("n1"), final(), replica("n2")], "valid"),
-        ([replica("n1", 1), final()], "valid"),
+        ([replica("n1", 1), final()], "vanished"),
         ([replica("n1", 1), final(), replica("n1", stage="read")], "vanished"),
         ([replica("n1", 1), final(), hints(stage="read")], "vanished"),
         ([hints(1), final()], "unknown"),
         ([hints(1, key="y"), final()], "vanished"),
-        ([hints(1), final(), hints(stage="read")], "vanished"),
+        ([hints(1), final(), hints(stage="read")], "unknown"),
+        ([hints(1), final(), hints(stage="read"), replica("n1", 1, stage="read")], "valid"),
+        ([hints(1), final(), hints(stage="read"), replica("n1", stage="read")], "vanished"),
         ([hints(end="fail"), final()], "unknown"),
         ([put(2), get(1, 2), final(2)], "vanished"),
         ([get(2), put(2, 1), final(2)], "phantom"),
@@ -105,7 +107,7 @@ def test_the_witness_has_the_put_its_last_reader_and_the_primary_replicas() -> N
 )
 def test_the_last_write_loses_only_to_one_that_may_be_newer(scene: list[Events], expected: str) -> None:
     assert sum_up(judge("lost_writes", *scene, guarantee="lww", world="sim")) == expected
-    assert sum_up(judge("lost_writes", *scene, guarantee="lww-skewed")) == "valid"
+    assert sum_up(judge("lost_writes", *scene, guarantee="lww-skewed", world="sim")) == expected
 
 
 @pytest.mark.parametrize(

@@ -119,7 +119,6 @@ LOST = """
 
 def test_a_checker_that_the_user_names_is_judged_without_a_guarantee() -> None:
     history = parse(LOST, Header(workload="register", guarantees={"siblings": True}))
-    assert "lost_writes (not guaranteed): Lost write" in str(sunder.check(history))
     named = sunder.check(history, checkers=["lost_writes"])
     assert statuses(named) == {"lost_writes": Status.BROKEN, "siblings": Status.WAIVED}
     assert "--checkers leaves it out" in str(named.obligations)

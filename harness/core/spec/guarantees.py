@@ -113,6 +113,7 @@ def describe_to(workload: Workload, database: Database) -> Declaration:
         keeps_siblings=takes(database.client, "write", "context"),
         replicas_agree=Replication.of(database).replicas_agree,
         compares_replicas=compares_replicas(database, workload),
+        orders_by_clocks="clock" in Tolerance.of(database).excluded_faults,
     )
 
 

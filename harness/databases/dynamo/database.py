@@ -125,7 +125,7 @@ class DynamoChecks(Checks):
         if o.mode == "siblings":
             guaranteed |= {
                 "lost_writes": "causal",
-                "siblings": True,
+                "siblings": {"clock_entries": self.database.config("n1", {"n1": ""}).clock_entries_max},
                 "resurrection": True,
                 "set_full": True,
                 "cart": True,

@@ -34,7 +34,7 @@ TINY_ONE_IN = 3
 and batches overflow together."""
 
 KEEPS_CLOCKS = "config.clock_entries_max"
-"""This limit stays as usual even then, because a truncated clock excuses siblings."""
+"""This limit stays as usual even then, because a short clock excuses more old siblings."""
 
 
 class Constant(NamedTuple):

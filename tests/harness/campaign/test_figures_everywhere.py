@@ -63,7 +63,7 @@ def test_a_run_shows_its_stale_reads_its_most_siblings_and_its_hint_queue(workdi
 def test_a_preset_that_truncates_on_purpose_still_judges_siblings(workdir, plant, code, status):
     printed(["run", "--preset", "pruned-clocks", "--seed", "427199313209", *plant], code)
     found = {each.name: each.status for each in sunder.check("runs/latest").obligations}
-    assert (found["siblings"], found["excuse:truncation"]) == (status, "waived")
+    assert found["siblings"] == status and "excuse:truncation" not in found
 
 
 @pytest.mark.parametrize("damage", [{"curve": []}, {"seconds": 1e308}, {"watched_seconds": -1}])

@@ -68,6 +68,10 @@ def phase(name: str) -> Events:
     return [Op(NEMESIS, "info", "phase", value=name)]
 
 
+def skew() -> Events:
+    return call(NEMESIS, "skew", {"offsets": {"n1": 1}}, family="clock")
+
+
 def make_history(parts: Iterable[Events], **header: Any) -> History:
     """Places the events one second apart."""
     return History(Header(**header), [replace(op, time=at * SECOND) for at, op in enumerate(chain(*parts))])
