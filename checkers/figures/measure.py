@@ -1,22 +1,19 @@
 """Adds up the accounts of a history to its `Figures`."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sized
+from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import suppress
 from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
 from sunder.checkers.figures.account import accounts_of
-from sunder.checkers.figures.counts import Fate, Figures, ReadCounts, SiblingCounts, WriteCounts, add_counts
-from sunder.checkers.figures.elements import list_element_fates
-from sunder.checkers.figures.plain import plain_accounts_of
+from sunder.checkers.figures.counts import NOTHING_MEASURED, Figures, ReadCounts, add_counts
+from sunder.checkers.figures.writes import list_unresolved, tally_writes
 from sunder.checkers.health.agreement import Agreement, read_agreement
 from sunder.checkers.health.digests import read_catchups
 from sunder.checkers.health.restore import timelines
-from sunder.checkers.registers.overwrites import WRITES, get_found_value, is_plain
-from sunder.checkers.verdict import Valid, Verdict
-from sunder.history.history import History, Malformed, TooLarge, Undecidable, get_guarantee_options
-from sunder.timeline.operations import get_written_value
+from sunder.checkers.verdict import Verdict
+from sunder.history.history import History, Malformed, TooLarge, Undecidable
 
 T = TypeVar("T")
 
@@ -27,26 +24,36 @@ Verdicts = Mapping[str, Verdict]
 def measure(history: History, verdicts: Iterable[Verdict]) -> Figures:
     """Returns the figures of a history on which the checkers have given these verdicts."""
     by_checker = {each.checker: each for each in verdicts}
+    writes, siblings = measure_writes(history, by_checker), measure_siblings(history, by_checker)
     return replace(
         measure_convergence(history, by_checker),
-        writes=count_writes(history, by_checker),
-        siblings=count_siblings(history, by_checker),
+        writes=writes.writes,
+        lost=writes.lost,
+        siblings=siblings.siblings,
+        unresolved=siblings.unresolved,
         reads=count_reads(by_checker),
         hints_max=_unless_undecidable(lambda: _count_hints(history)),
     )
 
 
-def count_writes(history: History, verdicts: Verdicts) -> WriteCounts | None:
-    """Counts the fates of the acknowledged writes. Returns None unless the keys are registers, sets or carts."""
-    return _unless_undecidable(lambda: _count_writes(_select_timeline(history), verdicts))
+def measure_writes(history: History, verdicts: Verdicts) -> Figures:
+    """Returns only the fates of the acknowledged writes. Only registers, sets and carts have them."""
+    counts, lost = _unless_undecidable(lambda: tally_writes(_select_timeline(history), verdicts)) or (
+        None,
+        [],
+    )
+    return Figures(writes=counts, lost=tuple(lost))
 
 
-def count_siblings(history: History, verdicts: Verdicts) -> SiblingCounts | None:
-    """Counts the siblings in all answers. Returns None if the database keeps none."""
-    if "siblings" not in verdicts:
-        return None
-    accounts = _unless_undecidable(lambda: accounts_of(_select_timeline(history)))
-    return add_counts(each.siblings.counts for each in (accounts or {}).values())
+def measure_siblings(history: History, verdicts: Verdicts) -> Figures:
+    """Returns only the figures about siblings, if the database keeps any."""
+
+    def count() -> Figures:
+        timeline = _select_timeline(history)
+        counts = add_counts(each.siblings.counts for each in accounts_of(timeline).values())
+        return Figures(siblings=counts, unresolved=tuple(list_unresolved(timeline)))
+
+    return (_unless_undecidable(count) if "siblings" in verdicts else None) or NOTHING_MEASURED
 
 
 def count_reads(verdicts: Verdicts) -> ReadCounts | None:
@@ -87,59 +94,3 @@ def _unless_undecidable(compute: Callable[[], T]) -> T | None:
 def _select_timeline(history: History) -> History:
     """Returns the history without the writes that a restored backup has undone."""
     return timelines(history)[-1]
-
-
-def _count_writes(history: History, verdicts: Verdicts) -> WriteCounts | None:
-    # Other tools' histories may be huge, and then only compiled code reads them. Their verdicts count the losses.
-    is_run = bool(history.phases)
-    has_elements = is_run and not verdicts.keys().isdisjoint(("set_full", "cart"))
-    elements = history.by_key("add") if has_elements else {}
-    fates: Iterable[Fate] | None = None
-    if "lost_writes" in verdicts:
-        fates = _list_fates(history, elements)
-    elif is_run and "linearizability" in verdicts and _is_register(history):
-        fates = _list_linearizable_fates(history, verdicts["linearizability"], elements)
-    of_elements = WriteCounts.of(list_element_fates(history), are_elements=True) if has_elements else None
-    return add_counts([None if fates is None else WriteCounts.of(fates), of_elements])
-
-
-def _is_register(history: History) -> bool:
-    has_model = get_guarantee_options(history, "linearizability").get("model")
-    return not has_model and any(history.select(*WRITES))
-
-
-def _list_fates(history: History, skipped: Collection[Any]) -> Iterator[Fate]:
-    accounts = plain_accounts_of(history) if history.once(is_plain) else accounts_of(history)
-    return (fate for key, each in accounts.items() if key not in skipped for _, fate in each.list_fates())
-
-
-def _list_linearizable_fates(history: History, verdict: Verdict, skipped: Collection[Any]) -> Iterator[Fate]:
-    """Yields the fates in linearizable registers. Each read judges the writes before it, and not only the last view.
-
-    So if the registers are not linearizable, a write that was overwritten later may have been lost before.
-    """
-    if verdict.valid is Valid.VALID:
-        yield from _list_proved_fates(history, skipped)
-        return
-    proofs = (history.at(each.proof) for each in verdict.anomalies if each.is_loss)
-    lost = {max((op.index for op in ops if op.f in WRITES and op.type == "ok"), default=-1) for ops in proofs}
-    for key, account in plain_accounts_of(history).items():
-        for write, fate in () if key in skipped else account.list_fates():
-            if write.index in lost:
-                yield Fate.LOST
-            else:
-                yield fate if fate in (Fate.KEPT, Fate.LOST) else Fate.NOT_JUDGED
-
-
-def _list_proved_fates(history: History, skipped: Collection[Any]) -> Iterator[Fate]:
-    """Yields the fates in registers that are proved to be linearizable. None is lost, so they need no accounts."""
-    for key, ops in history.by_key("get", *WRITES).items():
-        answered = [] if key in skipped else [op for op in ops if op.type == "ok"]
-        last = next((op for op in reversed(answered) if op.f == "get"), None)
-        for write in (op for op in answered if op.f != "get"):
-            if last is None or write.end > last.index:
-                yield Fate.NOT_JUDGED
-            elif get_written_value(write) == get_found_value(last):
-                yield Fate.KEPT
-            else:
-                yield Fate.REPLACED if last.value else Fate.DELETED
