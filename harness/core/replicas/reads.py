@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from typing import Any
 
-from sunder.checkers.registers.overwrites import IN_REAL_TIME, UNORDERED
+from sunder.checkers.registers.overwrites import BY_TIMESTAMPS, IN_REAL_TIME, UNORDERED
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.inspector import ClientInspector, Promise
 from sunder.harness.core.replicas.ledger import Ledger
@@ -253,4 +253,6 @@ class _ReplicaBacklog(Backlog):
         losses = self._inspector.promise.losses
         if losses in (None, UNORDERED):
             return False
-        return self._ledger.keeps_siblings or losses == IN_REAL_TIME or not any(held.values())
+        return (
+            self._ledger.keeps_siblings or losses in (IN_REAL_TIME, BY_TIMESTAMPS) or not any(held.values())
+        )
