@@ -57,7 +57,7 @@ class Ending:
         header = history.header
         self._stores: set[str] = set() if header.has_quorums else _find_final_nodes(history)
         has_faults = bool(header.families) or any(map(is_fault, history.nemesis))
-        self._may_hide_hints = set(header.nodes if has_faults and not hints else ())
+        self._may_hide_hints = set(header.nodes if has_faults and not (hints or header.has_quorums) else ())
         """The nodes that may keep hints which sunder cannot see."""
 
     def list_views(self, key: Any, replies: Sequence[Reply], *, final_tried: bool) -> list[View]:

@@ -201,7 +201,7 @@ def test_every_checker_has_examined_witnesses_or_a_reason() -> None:
 
 
 def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observation() -> None:
-    """The primary replica was observed after the final read. So the witness does not contain this read."""
+    """The primary replica was observed after the final read. So the proof does not contain this read."""
     history = parse(
         """
         0 invoke put 1 key=x context=[]
@@ -212,7 +212,7 @@ def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observatio
         probe invoke primaries
         probe ok primaries {"x":["n1"]}
         reader invoke get key=x final=true
-        reader ok get [1] key=x
+        reader ok get [2] key=x
         probe invoke replica node=n1 stage="read"
         probe ok replica {"x":[]} node=n1 stage="read"
         probe invoke replica node=n3 stage="read"
@@ -222,7 +222,7 @@ def test_a_value_on_a_node_that_is_no_primary_replica_is_shown_by_its_observatio
     )
     holds(history, "lost_writes")
     [anomaly] = check_all(history, ["lost_writes"])[0].anomalies
-    assert (anomaly.kind, anomaly.witness) == ("rolled-back", (0, 2, 9, 11))
+    assert (anomaly.kind, anomaly.proof) == ("rolled-back", (0, 2, 9, 11))
 
 
 def test_a_write_outside_of_the_witness_still_explains_a_register() -> None:
