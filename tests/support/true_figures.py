@@ -196,7 +196,11 @@ def compare_writes(result, truth, keys, found):
             acknowledged += len(adds)
         elif result.history.header.workload not in ("set", "cart"):
             puts = [put for put in key.puts.values() if put.type == "ok"]
-            found.lost += sum(not key.has(put, left, is_lww=is_lww(result)) for put in puts)
+            is_read = any(op.f == "get" and op.type == "ok" and op.meta.get("final") for op in key.ops)
+            views = (left, truth.served[name][-1]) if is_read else (left,)  # it must be stored and readable
+            found.lost += sum(
+                not all(key.has(put, ids, is_lww=is_lww(result)) for ids in views) for put in puts
+            )
             acknowledged += len(puts)
     writes = result.figures.writes
     found.not_judged = writes.not_judged

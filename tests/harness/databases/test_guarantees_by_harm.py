@@ -26,7 +26,7 @@ LWW, UNRESTRICTED = {"options": {"mode": "lww"}}, {"unrestricted": True}
 
 
 def list_guarantees(family: str, settings: Any) -> dict[str, Any]:
-    test = make_test(Settings(nemesis=(family,), **settings))
+    test = make_test(Settings(nemesis=(family,), seed=1, **settings))
     return sunder.Checks.of(test.database).guarantees_by_checker(test.workload)
 
 
