@@ -1,7 +1,7 @@
 """Runs a test in the simulator and compares the losses that `lost_writes` reports with those found in the nodes themselves.
 
 Shares no code with the checker. The surviving values come from the nodes' replicas and hints. The journal shows which values
-replaced others.
+replaced others, and which of them the final reads returned.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Truth(msgspec.Struct, frozen=True, kw_only=True):
     acknowledged: int
     """Puts."""
     lost: list[int]
-    """Acknowledged puts that are on no disk and in no hint, and were not overwritten by another put that still exists."""
+    """Acknowledged puts that are in no replica or hint, or in no final read, and that no surviving put has overwritten."""
     told: list[int]
     """The puts that the checker reports as lost."""
     undecided: list[int]
@@ -69,6 +69,13 @@ def compared(settings: Settings) -> tuple[Result, Truth]:
         [found] = [each for each in outcome.checks if each.checker == "lost_writes"]
     lines = [msgspec.json.decode(line) for line in outcome.recorded.journal.splitlines()[1:]]
     acknowledged, lost, keys = _lost(lines, left, skewed="clock" in settings.nemesis)
+    read = {
+        op.key.encode(): {*op.value}
+        for op in outcome.history.select("get")
+        if op.type == "ok" and op.meta.get("final")
+    }
+    _, unreadable, _ = _lost(lines, left | read, skewed="clock" in settings.nemesis)
+    lost = unreadable | {id for id in lost if keys[id] not in map(keys.get, unreadable)}
     doubtful = found.evidence["undecided"]
     truth = Truth(
         acknowledged=acknowledged,
