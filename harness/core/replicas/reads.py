@@ -18,7 +18,7 @@ from contextlib import closing
 from itertools import islice
 from typing import Any
 
-from sunder.checkers.registers.overwrites import IN_REAL_TIME, UNORDERED
+from sunder.checkers.registers.overwrites import BY_TIMESTAMPS, IN_REAL_TIME, UNORDERED
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.control import ONE_REPLICA, record_problem
 from sunder.harness.core.replicas.digests import Digests
@@ -296,4 +296,6 @@ class _ReplicaReads(Source):
         losses = self._inspector.promise.losses
         if losses in (None, UNORDERED):
             return False
-        return self._ledger.keeps_siblings or losses == IN_REAL_TIME or not any(held.values())
+        return (
+            self._ledger.keeps_siblings or losses in (IN_REAL_TIME, BY_TIMESTAMPS) or not any(held.values())
+        )
