@@ -199,6 +199,7 @@ MEASURE = (
             "bench_faults.py",
             "bench_faults.py 60 1 lockstep",
             "bench_http.py",
+            'bench_instruments.py "$CI_FOLDER/instruments"',
             "bench_memory.py --keys 200000",
             "bench_merkle.py",
             "bench_monitoring.py",

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.registers.overwrites import IN_SESSIONS
 from sunder.harness.common.errors import FailedStart, NodeProblem, UsageError, describe_error, identify_error
 from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -346,13 +345,9 @@ def open_session(
     recorder = Recorder(journal, world.now_ns)
     recorder.serving = cluster.served
     keys = Keys(test, is_judged_live=has_windows)
-    losses = header.guarantees.get("lost_writes")
-    keeps_siblings = takes(cluster.client, "write", "context")
-    ledger = Ledger(
-        keeps_siblings=keeps_siblings, orders_by_sessions=losses == IN_SESSIONS and not has_windows
-    )
+    ledger = Ledger(keeps_siblings=takes(cluster.client, "write", "context"))
     inspector = open_inspector(cluster, recorder, header, ledger)
-    awaits_writes = bool(losses) and not (header.has_quorums or has_windows)
+    awaits_writes = bool(header.guarantees.get("lost_writes")) and not (header.has_quorums or has_windows)
 
     def note_all(events: Sequence[Op]) -> None:
         keys.note(events)

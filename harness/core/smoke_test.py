@@ -20,7 +20,7 @@ from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.direct import DirectClient
 from sunder.harness.core.cluster.formation import FIRST_READ_S
 from sunder.harness.core.interpreter import OwnClient, Worker
-from sunder.harness.core.replicas.control import prove_stale_copy_is_shown, prove_write_is_shown
+from sunder.harness.core.replicas.control import WrongMethod, prove_stale_copy_is_shown, prove_write_is_shown
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import has_method
@@ -115,7 +115,7 @@ async def _try_steps(session: Session, tell: Tell, began: float) -> list[str]:
     with_text = [name for name in names if needs_text_trial(system, name)]
     tried = [name for name in names if name not in with_text]
     passed = [await _try_workload(cluster, tell, node, name) for name in tried]
-    if any(passed) and world.nodes[1:] and has_method(cluster.client, "read_replica"):
+    if any(passed) and world.nodes[1:]:
         passed.append(await _try_replicas(cluster, tell, node))
     if not cluster.test.families:
         tell(True, "no node was killed, because your faults end no process")
@@ -184,16 +184,15 @@ async def _try_workload(cluster: RunningCluster, tell: Tell, node: str, name: st
 
 
 async def _try_replicas(cluster: RunningCluster, tell: Tell, writer: str) -> bool:
-    began = time.monotonic()
+    began, reads_replicas = time.monotonic(), has_method(cluster.client, "read_replica")
+    method = "read_replica" if reads_replicas else "digest"
     try:
-        await prove_write_is_shown(cluster, writer, needs_all=True)
-        _ok(
-            tell,
-            f"read_replica: {await prove_stale_copy_is_shown(cluster, writer, reads_replicas=True)}",
-            began,
-        )
-    except (UsageError, ValueError) as problem:
-        tell(False, f"read_replica: {problem}")
+        if reads_replicas:
+            await prove_write_is_shown(cluster, writer, needs_all=True)
+        if shown := await prove_stale_copy_is_shown(cluster, writer, reads_replicas=reads_replicas):
+            _ok(tell, f"{method}: {shown}", began)
+    except (UsageError, WrongMethod) as problem:
+        tell(False, f"{problem.method if isinstance(problem, WrongMethod) else method}: {problem}")
         return False
     return True
 

@@ -127,6 +127,15 @@ class WithBrokenProperty:
         return self.ask("log")["length"] < 40 or int(next(iter(self.ask("own", "marker")), None)) > 0
 
 
+class WithReplicas:
+    def read_replica(self, key):
+        values = self.ask("own", key)
+        return sunder.Siblings(values) if isinstance(self, WithSiblings) else next(iter(values), None)
+
+    def replicas(self, key):
+        return ["n1", "n2", "n3"]
+
+
 class WithDigest:
     def digest(self):
         return self.ask("digest")

@@ -46,7 +46,7 @@ def test_a_copy_with_a_planted_bug_is_invalid(tmp_path: Path) -> None:
     ("change", "said"),
     [
         pytest.param("read_replica = read", "which was cut off", marks=pytest.mark.slow),
-        pytest.param("", "shows the stale value of", marks=pytest.mark.nightly),
+        pytest.param("", "shows the stale copy of", marks=pytest.mark.nightly),
     ],
 )
 def test_try_proves_that_a_replica_read_shows_a_stale_value(tmp_path: Path, change: str, said: str) -> None:

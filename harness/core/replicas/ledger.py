@@ -42,8 +42,6 @@ class _Write:
     effective_ns: int = NEVER
     """When it ended, or when a read first returned its value."""
     acknowledged_ns: int = NEVER
-    knew: Sequence[Any] = ()
-    """In a plain register, the latest writes that its client had made or read."""
 
 
 class Shortfall(NamedTuple):
@@ -58,9 +56,8 @@ class Shortfall(NamedTuple):
 class Ledger:
     """Follows the writes of a run. `note` must get all events of its history."""
 
-    def __init__(self, *, keeps_siblings: bool, orders_by_sessions: bool = False) -> None:
-        """With `orders_by_sessions`, a write may lose against any value that its client did not know."""
-        self.keeps_siblings, self._orders_by_sessions = keeps_siblings, orders_by_sessions
+    def __init__(self, *, keeps_siblings: bool) -> None:
+        self.keeps_siblings = keeps_siblings
         self.written_ns = -1
         """When an operation that changes data last ended."""
         self.has_acknowledged = False
@@ -77,8 +74,6 @@ class Ledger:
         """The number of these writes."""
         self._running: dict[tuple[Process, str], _Write | None] = {}
         """The operations in progress that change data, by process and name."""
-        self._known: dict[Any, dict[Process, list[Any]]] = {}
-        """For each plain register, the writes that each client has made or read since its last acknowledged one."""
         self._awaited_ns: dict[Any, int] = {}
         """For some keys, when the run last gave up waiting for their missing writes."""
 
@@ -116,7 +111,6 @@ class Ledger:
         self._keys.move_to_end(op.key)
         self._count += id not in writes
         writes[id] = write
-        write.knew = [*self._known.get(op.key, {}).get(op.process, ())]
         if len(writes) > WRITES_MAX:
             del writes[next(iter(writes))]
             self._count -= 1
@@ -125,15 +119,12 @@ class Ledger:
             self._count -= len(forgotten)
             self.answers.pop(oldest, None)
             self.unsure.pop(oldest, None)
-            self._known.pop(oldest, None)
         return write
 
     def _end(self, write: _Write, end: Op) -> None:
         write.effective_ns = min(write.effective_ns, end.time)
         if end.type == "ok":
             write.acknowledged_ns, self.has_acknowledged = end.time, True
-            if self._orders_by_sessions:
-                self._known.setdefault(end.key, {})[end.process] = [write.id]
         elif end.type == "fail":
             self._count -= self._keys.get(end.key, {}).pop(write.id, None) is not None
         elif end.key in self._keys:
@@ -142,8 +133,6 @@ class Ledger:
     def _note_answer(self, read: Op) -> None:
         writes = self._keys[read.key]
         self.answers[read.key] = ids = read.value or ()
-        if self._orders_by_sessions:
-            self._known.setdefault(read.key, {}).setdefault(read.process, []).extend(ids)
         for id in ids:
             if id in writes:
                 writes[id].effective_ns = min(writes[id].effective_ns, read.time)
@@ -199,15 +188,7 @@ class Ledger:
 
     def may_lack_write(self, key: Any, ids: Collection[Any]) -> bool:
         """Whether an answer may lack an acknowledged write that has not been awaited yet. It errs only towards True."""
-        if not self.select_late(key, self.compare(key, {"": ids}, NEVER - 1).missing):
-            return False
-        if not self._orders_by_sessions:
-            return True
-        writes, older = self._keys[key], set[Any]()
-        for write in reversed(writes.values()):
-            if write.acknowledged_ns != NEVER or write.id in older:
-                older.update(write.knew)
-        return older.issuperset(ids or (write.id for write in writes.values() if write.is_delete))
+        return bool(self.select_late(key, self.compare(key, {"": ids}, NEVER - 1).missing))
 
     def has_awaited(self, key: Any, ids: Collection[Any]) -> bool:
         """Whether an answer lacks acknowledged writes, and the run has already waited in vain for all of them."""

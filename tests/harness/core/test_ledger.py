@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.history.op import Op
@@ -60,12 +59,3 @@ def test_of_concurrent_writes_a_plain_register_needs_the_same_one_and_siblings_n
 @pytest.mark.parametrize(("is_truncated", "expected"), [(False, ["n2"]), (True, [])])
 def test_a_truncated_clock_excuses_a_replaced_value(is_truncated: bool, expected: list[str]) -> None:
     assert compare([FIRST, SECOND], [2], [1, 2], siblings=True, is_truncated=is_truncated) == expected
-
-
-@pytest.mark.parametrize(("writer", "expected"), [(1, True), (2, False)])
-def test_with_sessions_a_write_may_lose_against_a_value_that_its_client_did_not_know(
-    writer: int, expected: bool
-) -> None:
-    ledger = Ledger(keeps_siblings=False, orders_by_sessions=True)
-    ledger.note([*FIRST, *(replace(op, process=writer) for op in SECOND)])
-    assert (ledger.may_lack_write("k", [1]), ledger.may_lack_write("k", [])) == (expected, True)
