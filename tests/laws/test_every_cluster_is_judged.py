@@ -69,7 +69,7 @@ guarantees: {{register: eventual}}
 defaults: {{world: lockstep, nemesis: none, concurrency: 1, recovery_time: 2s}}
 """
 
-RUN = "run --set large_values=true --time 0.3s --seed 1 --waive lost_writes,siblings"
+RUN = "run --set large_values=true --time 0.3s --seed 1 --waive lost_writes"
 """The store keeps no siblings. Its client declares them only to get the trial of text."""
 
 slow, nightly = pytest.mark.slow, pytest.mark.nightly
