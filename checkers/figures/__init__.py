@@ -36,8 +36,8 @@ Old values
 
 Convergence
     The time begins with each heal after which no harm hinders replication. checkers/health/agreement.py says how it is
-    observed. The figure is the slowest heal, and says so if only answers were compared. No time is given if an anomaly
-    refutes that the replicas agreed.
+    observed. The figure is the slowest heal (convergence.py), and says so if only answers were compared. It says "never
+    agreed" if an anomaly refutes an agreement, and "not measured" if the obligation behind it is open.
 
 Beside them
     The share of stale reads comes from checkers/registers/staleness.py. The depth of the hint queue is the most hints in
