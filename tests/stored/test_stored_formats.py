@@ -34,7 +34,7 @@ from sunder.store.log import VERSION
 
 RELEASES = sorted(each.parent.name for each in STORED.glob("*/dynamo.tar.xz"))
 WITH_LOG = [each for each in RELEASES if each != "da7f0f59f"]
-TODAY = "0.1.0"
+TODAY = "unreleased"
 BUG = "ack-before-fsync"
 NIGHTLY, NOTES = Path(f"runs/nightly-with-{BUG}"), Path("nightly.bugs.json")
 
