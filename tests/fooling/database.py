@@ -129,7 +129,7 @@ class WithBrokenProperty:
 
 class WithReplicas:
     def read_replica(self, key):
-        values = self.ask("own", key)
+        values = self.ask("stored", key)
         return sunder.Siblings(values) if isinstance(self, WithSiblings) else next(iter(values), None)
 
     def replicas(self, key):

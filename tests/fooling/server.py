@@ -102,7 +102,7 @@ class Node:
             os.abort()
 
     async def answer(self, what: str, *rest):
-        if RESTARTED and what in ("get", "own", "put") and DEFECT == "returns-as-zombie":
+        if RESTARTED and what in ("get", "own", "stored", "put") and DEFECT == "returns-as-zombie":
             raise ConnectionError
         if RESTARTED and what == "put" and DEFECT == "returns-read-only":
             return "refused"
@@ -114,8 +114,8 @@ class Node:
             return len(self.entries), zlib.crc32(json.dumps(self.entries).encode())
         if what == "log":
             return {"length": len(self.entries), "last": self.entries[-5:]}
-        if what == "own" or (what == "get" and self.is_primary):
-            self.read.add(rest[0])
+        if what in ("own", "stored") or (what == "get" and self.is_primary):
+            self.read.update(() if what == "stored" else rest[:1])  # only a client's read shows a loss
             garbled = DEFECT == "garbles-values" and RESTARTED
             return ["\x07garbage"] if garbled else self.values.get(rest[0], [])
         if not self.is_primary:
