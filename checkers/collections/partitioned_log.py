@@ -330,7 +330,9 @@ def _judge_consumers(found: Findings, ops: list[Operation], partitions: dict[Any
             read[key].append((offset, op))
         for key, places in read.items():
             offsets = known[key]
-            for before, after in pairwise([*([mine[key]] if key in mine else []), *places]):
+            if key in mine:
+                places.insert(0, mine[key])
+            for before, after in pairwise(places):
                 witness = before[1].index, op.index
                 if after[0] <= before[0]:
                     found.add("reordered", witness, _explain_return, key, before, after, key=key)

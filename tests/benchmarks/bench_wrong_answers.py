@@ -180,7 +180,7 @@ def write_history(path: Path, model: str, way: str, size_bytes: float) -> None:
             parts[key] = spoil(right, earlier[key], random) if spoil and is_wrong else right
         is_ok = call.is_ok != (is_wrong and not spoil and call.f not in READS)
         event = {"process": call.client or number % CLIENTS, "f": call.f}
-        event |= {"final": True} if is_last and call.f == "read" else {}
+        event |= {"final?": True} if is_last and call.f == "read" else {}
         while len(waiting) > (not is_last) or any(each["process"] == event["process"] for each in waiting):
             size_bytes -= write(waiting.popleft())
         size_bytes -= write({**event, "type": "invoke", "value": call.asked})
