@@ -188,7 +188,7 @@ def decide(
             names += (each.checker for each in wrong)
             verdicts = [_with_counted_writes(each, wrong) for each in verdicts]
             return decide(names, verdicts, waived, failure=failure, doubts=doubts)
-        text += _describe_allowed(figures, waived)
+        text += describe_allowed(figures, waived)
     message = ": ".join(filter(None, (verdict, subject, text)))
     return Decision(verdict=verdict, message=message, checks=tuple(checks), obligations=tuple(found))
 
@@ -198,7 +198,8 @@ def _find_allowance(write: CountedWrite, waived: Mapping[str, str]) -> str:
     return write.cause or ("" if waiver_of(write.checker, waived) is None else f"{write.checker} is waived")
 
 
-def _describe_allowed(figures: Figures, waived: Mapping[str, str]) -> str:
+def describe_allowed(figures: Figures, waived: Mapping[str, str]) -> str:
+    """Returns the end of a valid verdict, which names the causes that allow its lost writes and unresolved siblings."""
     kinds = {"lost write": figures.lost, "unresolved sibling": figures.unresolved}
     found = Counter((kind, _find_allowance(each, waived)) for kind, own in kinds.items() for each in own)
     return "".join(

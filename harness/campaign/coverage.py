@@ -10,7 +10,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from sunder.checkers.health.concerns import list_concerns
-from sunder.checkers.obligations import Status, decide
+from sunder.checkers.obligations import Status, decide, describe_allowed
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import AVOIDED, Coverage
 from sunder.harness.campaign.situations import count_situations
@@ -150,7 +150,11 @@ def excuse_idle_families(asked: Settings, result: Result) -> Result:
     if not (gaps and drawn.issuperset(gaps)) or families.keys().isdisjoint(met):
         return result
     excused = {**result.history.header.waived, **dict.fromkeys(gaps, "other jobs must prove it")}
-    verdict = decide(met, result.checks, excused).verdict
+    if decide(met, result.checks, excused, figures=result.figures).verdict is not Valid.VALID:
+        return result
     idle = " and ".join(families[each] for each in gaps)
-    message = f"{verdict}: all checks passed, but {idle} had no effect. This run alone is unknown, so other jobs must make up for that"
-    return replace(result, verdict=verdict, message=message)
+    message = (
+        f"{Valid.VALID}: all checks passed{describe_allowed(result.figures, excused)}, but {idle} had no effect. "
+        "This run alone is unknown, so other jobs must make up for that"
+    )
+    return replace(result, verdict=Valid.VALID, message=message)

@@ -21,7 +21,8 @@ RUNS_PER_BUG = 4
 
 
 def main(runs: int = 300, first_seed: int = 1) -> None:
-    bugs = [name for name, bug in PLANTED_BUGS.items() if resolve({"preset": bug.preset}).system == "dynamo"]
+    simulated = {name: bug for name, bug in PLANTED_BUGS.items() if not bug.is_in_server}
+    bugs = [name for name, bug in simulated.items() if resolve({"preset": bug.preset}).system == "dynamo"]
     seeds = range(first_seed, first_seed + runs)
     planned = zip(cycle([None, *bugs]), range(0, runs, RUNS_PER_BUG), strict=False)
     settings = [draw_settings(bug, seed) for bug, at in planned for seed in seeds[at : at + RUNS_PER_BUG]]

@@ -14,7 +14,10 @@ import sunder
 from sunder.checkers.figures.counts import CountedWrite, Figures
 from sunder.checkers.obligations import decide
 from sunder.checkers.running import check_all
+from sunder.harness.campaign.coverage import excuse_idle_families
+from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec import live_judging
+from sunder.harness.judging.result import build_result
 from sunder.harness.judging.verdicts import judge
 from sunder.history.history import History
 from sunder.history.op import Header
@@ -161,3 +164,17 @@ def test_the_verdict_names_wrong_clocks_in_a_whole_run(has_windows, monkeypatch)
     assert bool(result.history.header.windows) is has_windows
     assert result.verdict == "valid" and result.figures.lost
     assert_law(result)
+
+
+@pytest.mark.parametrize("has_cause", [True, False])
+def test_the_law_holds_for_a_job_whose_idle_fault_a_campaign_excuses(has_cause):
+    ran = sunder.run(preset="lww", time="2s", nemesis="partition", seed=1).history
+    history = History(replace(ran.header, families=("partition", "kill")), ran.events)
+    result = build_result(judge(history, witnesses=False), history)
+    assert result.verdict == "unknown" and result.figures.lost
+    lost = tuple(replace(each, cause=each.cause if has_cause else "") for each in result.figures.lost)
+    job = excuse_idle_families(
+        Settings(nemesis=("all",)), replace(result, figures=replace(result.figures, lost=lost))
+    )
+    assert job.verdict == ("valid" if has_cause else "unknown")
+    assert_law(job)

@@ -134,14 +134,7 @@ class ReplicaInspector(ClientInspector):
             self._record(self._read, "read")
 
     def _record(self, copies: Copies, stage: str) -> None:
-        # If all replicas are known, checkers believe them instead of the final reads. But a write that the replicas lack
-        # may be in a hint, which only a read can show. So such keys are recorded without their replicas.
-        complete = {
-            key: [*nodes]
-            for key, nodes in self._replicas.items()
-            if not self.ledger.compare(key, _list_ids(copies[key]), self.cluster.world.now_ns()).missing
-        }
-        self.recorder.observe("primaries", complete)
+        self.recorder.observe("primaries", {key: [*nodes] for key, nodes in self._replicas.items()})
         for node in self.list_members():
             own = [key for key, nodes in self._replicas.items() if node in nodes]
             if all(node in copies[key] for key in own):
