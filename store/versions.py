@@ -43,8 +43,6 @@ Entry = tuple[int, int, int]
 Older logs have the time in seconds, so their entries count as the oldest.
 """
 
-SECOND_NS = 1_000_000_000
-
 Number = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 """A counter or a time. The upper limit leaves room for later increases."""
 

@@ -12,7 +12,6 @@ from sunder.store import versions
 from sunder.store.versions import (
     EMPTY,
     EXPIRED,
-    SECOND_NS,
     BadContext,
     Entry,
     Record,
@@ -26,6 +25,7 @@ from sunder.store.versions import (
 )
 
 ACTORS = 3
+SECOND_NS = 1_000_000_000
 
 
 @st.composite
