@@ -151,9 +151,14 @@ def _list_doubts(measurements: Sequence[Measurement], limit: float | None) -> It
         elif limit and is_unseen and each.round not in compared:
             yield f"the replicas were not compared after the last heal of round {each.round}, so their convergence time is unknown"
         elif limit and (time.outcome is TimeOutcome.NEVER or time.seconds > limit):
+            because = (
+                "new writes make digests differ too; give the client `read_replica`, or raise the limit"
+                if each.unit == "nodes" and not each.is_quiet
+                else "they answered too slowly or too late; raise the limit, or use fewer keys"
+            )
             yield (
-                f"the replicas {_describe_end(each, names_round=len(measurements) > 1)}, but no difference was seen after "
-                f"the limit of {limit:g} s, because they answered too slowly or too late; raise the limit, or use fewer keys"
+                f"the replicas {_describe_end(each, names_round=len(measurements) > 1)}, but no difference was proved after "
+                f"the limit of {limit:g} s, because {because}"
             )
         elif time.outcome is TimeOutcome.NEVER and each.is_polled:
             yield (

@@ -161,7 +161,9 @@ class Session:
                 faults=tuple(self.nemesis.effects.standing),
                 anomaly=self.judge.poll() if self.judge else "",
                 alarm=self.alarms.first,
-                **self.recorder.counts,
+                ok=self.recorder.counts["ok"],
+                fail=self.recorder.counts["fail"],
+                info=self.recorder.counts["info"],
             )
             self.progress(progress)
 

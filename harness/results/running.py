@@ -69,7 +69,7 @@ def run_in_folder(
         if confirm is not None and (confirmed := confirm(test, result)) is not result:
             result = recording.save(confirmed)
     except KeyboardInterrupt:
-        screen.note("interrupted during the second run: the result of the first run is still valid")
+        screen.note("interrupted during the second run: the result of the first run still stands")
         recording.report(result)
         raise Interrupted(result) from None
     recording.report(result)

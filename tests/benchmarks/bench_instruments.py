@@ -17,12 +17,28 @@ import test_fooling
 from commands import ROOT, python
 from rows import ROWS, VARIANTS
 
-BUGS = (
-    *("lww-wall-clock", "exchange-overwrites", "client-actor", "no-dots", "timestamp-actor", "zero-entries"),
-    *("server-skips-fsync", "server-truncates-on-open", "tombstone-hides-sibling", "repair-winner-only"),
-    *("ack-before-fsync", "refused-but-written"),
-)
-SEEDS = range(1, 3)
+PARTITION = "- {at: 0.3s, fault: partition, between: [[n1, n2], [n3]], for: 1.2s}"
+POWER_LOSS = "- {at: 1.8s, fault: power-loss, nodes: [n1, n2, n3], for: 0.2s}"
+EARLIER_CLOCK = """
+- {at: 0.5s, fault: kill, nodes: n1, for: 0.3s}
+- {at: 0.6s, fault: skew, offsets: {n1: -10s}, for: 1.4s}
+"""
+
+BUGS = {
+    **dict.fromkeys(("lww-wall-clock", "client-actor", "timestamp-actor"), ("--faults", PARTITION)),
+    **dict.fromkeys(("no-dots", "zero-entries"), ("--faults", PARTITION)),
+    **dict.fromkeys(
+        ("exchange-overwrites", "repair-winner-only"), ("--faults", PARTITION, "--option", "hints=false")
+    ),
+    "tombstone-hides-sibling": ("--faults", PARTITION, "--workload", "deletes"),
+    **dict.fromkeys(
+        ("server-skips-fsync", "server-truncates-on-open", "ack-before-fsync"), ("--faults", POWER_LOSS)
+    ),
+    "clock-back-drops-write": ("--faults", EARLIER_CLOCK),
+}
+"""Each bug with the options that aim at it."""
+
+SEEDS = range(1, 5)
 
 
 def compare_rows(folder):
@@ -42,23 +58,23 @@ def compare_rows(folder):
 
 
 def compare_bugs(folder):
-    """Yields each bug with its verdicts for the first seed that is red without the methods, or else for the last one."""
-    for bug in BUGS:
+    """Yields each bug with its verdicts without and with the methods."""
+    for bug, words in BUGS.items():
         python(ROOT / "examples/dynamo-as-yours/plant.py", bug, folder / bug, at=folder).check_returncode()
         example = folder / bug / "examples/dynamo-as-yours"
         client = (example / "client.py").read_text()
+        with_methods = search(example, words)
         (example / "client.py").write_text(f"{client}\n    read_replica = replicas = digest = None\n")
-        for seed in SEEDS:
-            if (without := run_example(example, seed)) == "invalid":
-                break
-        (example / "client.py").write_text(client)
-        yield bug, without, run_example(example, seed)
+        yield bug, search(example, words), with_methods
 
 
-def run_example(folder, seed):
-    faults = ("--nemesis", "partition,kill,power,clock", "--dense", "--time", "5s")
-    done = python("-m", "sunder", "run", "--seed", str(seed), *faults, at=folder)
-    return {0: "valid", 1: "invalid", 2: "unknown"}.get(done.returncode, "error")
+def search(folder, words):
+    """Returns the first verdict that is not valid. The methods change the timing, so one seed may miss a race."""
+    for seed in SEEDS:
+        load = ("--seed", str(seed), "--time", "2s", "--rate", "60")
+        if code := python("-m", "sunder", "run", *load, *words, at=folder).returncode:
+            return {1: "invalid", 2: "unknown"}.get(code, "error")
+    return "valid"
 
 
 def main(folder, *parts):

@@ -203,7 +203,8 @@ def test_convergence_is_slow_only_if_a_difference_was_seen_after_the_limit(
         ([timed(6, 7)], "within 5 s of the last heal, but agreed only after 7.0 s; after 6.0 s, x differed"),
         ([timed(6, None, round=2)], "were never seen to agree in round 2;"),
         ([timed(6, 7), timed(0, 1, round=2)], "7.0 s in round 1;"),
-        ([timed(4, 7)], "no difference was seen after the limit of 5 s"),
+        ([timed(4, 7)], "no difference was proved after the limit of 5 s"),
+        ([timed(0, 7, unit="nodes", source="digests", is_quiet=False)], "give the client `read_replica`"),
         ([], "their convergence time is unknown"),
     ],
 )

@@ -1,5 +1,7 @@
 """An instrument must prove that it works. Without that proof, its figure says "not measured", and why."""
 
+import asyncio
+
 import pytest
 from gossip_store import CUT, DEFECTS, NEVER_MS, WITHOUT, Server, check, make_store
 
@@ -73,6 +75,79 @@ def test_a_key_needs_as_many_replicas_as_the_database_declares():
     store = make_store("replica reads", methods={"replicas": replicas})
     declared = type("Declared", (type(store),), {"replication": sunder.Replication(replicas=3)})()
     assert_not_measured(check(declared), "it names 2 nodes")
+
+
+def test_replicas_must_name_each_node_that_stores_a_key():
+    async def replicas(self, key):
+        return ["n1", "n2"]
+
+    assert_not_measured(check(make_store("replica reads", methods={"replicas": replicas})), "not name n3")
+
+
+def test_a_replica_read_that_falls_back_on_its_own_copy_measures_nothing(monkeypatch):
+    servers, start, receive, http = {}, Server.start, Server.receive, Server.http
+
+    async def note_start(self):
+        servers[self.runtime.node], self.pongs = self, 0
+        await start(self)
+
+    def answer_pings(self, source, frame):
+        if frame == b"ping":
+            self.runtime.net.send(source, b"pong")
+        elif frame == b"pong":
+            self.pongs += 1
+        else:
+            receive(self, source, frame)
+
+    async def ask_n1_first(self, request):
+        pongs = self.pongs
+        if b'"own"' in request and self is not servers["n1"]:
+            self.runtime.net.send("n1", b"ping")
+            for _ in range(100):
+                await self.runtime.sleep(2_000_000)
+                if self.pongs > pongs:
+                    return await http(servers["n1"], request)
+        return await http(self, request)
+
+    monkeypatch.setattr(Server, "start", note_start)
+    monkeypatch.setattr(Server, "receive", answer_pings)
+    monkeypatch.setattr(Server, "http", ask_n1_first)
+    assert_not_measured(check(make_store("replica reads"), CALM), "it waited for")
+
+
+def test_a_replica_read_may_be_slow():
+    async def read_replica(self, key):
+        await asyncio.sleep(0.2)
+        return self.decode(await self.ask("own", key, None, None))
+
+    store = make_store("replica reads", "eventual", methods={"read_replica": read_replica})
+    assert check(store, CALM, keys=2).verdict == "valid"
+
+
+def test_parts_that_no_other_node_reports_measure_nothing():
+    async def digest(self):
+        return {f"all of {await self.ask('name', '', None, None)}": await self.ask("digest", "", None, None)}
+
+    assert_not_measured(check(make_store("digests", methods={"digest": digest})), "no other node reports")
+
+
+def test_a_node_that_falls_silent_while_it_is_behind_leaves_the_time_unmeasured(monkeypatch):
+    http = Server.http
+
+    async def fall_silent(self, request):
+        if self.runtime.node == "n3" and b'"own"' in request and self.runtime.clock.mono_ns() > since_ns[0]:
+            await self.runtime.sleep(10**12)
+        return await http(self, request)
+
+    async def note_start(self):
+        since_ns.append(self.runtime.clock.mono_ns() + 1_800_000_000)
+        await start(self)
+
+    since_ns, start = [], Server.start
+    monkeypatch.setattr(Server, "start", note_start)
+    monkeypatch.setattr(Server, "http", fall_silent)
+    store = make_store("replica reads", methods={"digest": None}, repair_from_ms=2_000)
+    assert_not_measured(check(store), "n3")
 
 
 def test_a_constant_digest_measures_nothing():

@@ -62,6 +62,8 @@ class Server:
 
     def execute(self, f: str, key: str, value: Any, context: Any) -> Any:
         node, defect = self.runtime.node, self.options.defect
+        if f == "name":
+            return node
         if f == "replicas":
             return self.list_replicas(key)
         if f == "digest":

@@ -1,25 +1,28 @@
 """The controls of the client's methods `read_replica`, `replicas` and `digest`. `sunder try` and each run apply all of them.
 
-A method that shows nothing, or that asks the whole cluster, makes any replicas seem to agree. So it must show a write, and
-a node that is cut off must not show one. A run cuts off a node only at its end, where that cannot disturb the test.
+A method that shows nothing, or that asks the whole cluster, makes any replicas seem to agree. So it must show a write, but
+only on the replicas of its key, and not on a node that is cut off. A run cuts off a node only at its end, where that
+cannot disturb the test.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncGenerator, Collection, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 
 import msgspec
 
 from sunder.checkers.health.digests import Digest
+from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.digests import connect
-from sunder.harness.core.replicas.reader import ReplicaReader
+from sunder.harness.core.replicas.reader import Copy, ReplicaReader
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.declaration import is_leaderless
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.history.concerns import CONCERN, Concern
-from sunder.history.generator import SECOND
+from sunder.history.generator import MS, SECOND
 from sunder.history.recorder import Recorder
 from sunder.nemeses.partition import HealPartition, Partition, both_ways
 from sunder.workloads.connection import Definite, Indefinite
@@ -31,6 +34,15 @@ WRITE_ATTEMPTS = 5
 
 DIGEST_WRITES = 2
 """A digest must follow this many writes that its node cannot have, because background work may change it once."""
+
+STRAY_KEYS = 3
+"""So many keys in a row must be on a node that is not their replica, because a fallback node may hold one for a moment."""
+
+WAITING_READS, WAITING_NS, WAITING_FACTOR = 3, 50 * MS, 5
+"""A read waits for other nodes if so many in a row take this long, and so many times longer than without a partition."""
+
+RECONNECTING_READS = 10
+"""After the heal, such a read may stay slow until the nodes have connected again."""
 
 USUAL_REPLICAS = 3
 """In a larger cluster, it is likely that not every node stores every key."""
@@ -75,6 +87,8 @@ async def prove_stale_copy_is_shown(cluster: RunningCluster, writer: str, *, rea
 
     Raises WrongMethod if a method does not show that the node has missed the write, and UsageError if its code is wrong.
     """
+    if compares_digests(cluster.database) and Replication.of(cluster.database).replicas != 1:
+        await _prove_parts_are_shared(cluster)
     has_digests = compares_digests(cluster.database) and is_leaderless(cluster.database)
     if not (reads_replicas or has_digests):
         return ""
@@ -83,18 +97,21 @@ async def prove_stale_copy_is_shown(cluster: RunningCluster, writer: str, *, rea
     key = cluster.canaries.make_key()
     with closing(ReplicaReader(cluster, WORKLOAD)) as reader:
         replicas = await _find_replicas(cluster, reader, key)
+        if reads_replicas:
+            await _prove_only_replicas_hold(cluster, reader)
         victim = next((node for node in reversed(replicas) if node != writer), None)
         if victim is None or len(replicas) < 2 or not _may_cut_off(cluster):
             return "not checked with a stale copy, because no replica may be cut off"
         async with _cutting_off(cluster, victim):
             error = await _write(cluster, writer, key)
-            if reads_replicas:
-                await _prove_read_is_stale(reader, key, victim)
+            cut_off_ns = await _prove_read_is_stale(cluster, reader, key, victim) if reads_replicas else 0
             if reads_replicas and not error:
                 others = [node for node in replicas if node != victim]
                 await _await_value(cluster, reader, key, others, needs_all=False)
             if has_digests and not error:
                 await _prove_digest_is_stale(cluster, writer, victim)
+        if cut_off_ns > WAITING_NS:
+            await _prove_read_has_not_waited(cluster, reader, key, victim, cut_off_ns)
     if error:
         return f"answers on {victim} while it is cut off; not checked with a stale copy, because no write succeeded"
     return f"shows the stale copy of {victim} while it is cut off"
@@ -129,15 +146,80 @@ async def _cutting_off(cluster: RunningCluster, victim: str) -> AsyncGenerator[N
         await cluster.world.inject(HealPartition())
 
 
-async def _prove_read_is_stale(reader: ReplicaReader, key: str, victim: str) -> None:
-    copy = (await reader.read({key: [victim]}))[key].get(victim)
-    if copy is None:
-        problem = f"it failed on {victim}, which was cut off ({reader.errors[victim]})"
-    elif copy.ids:
-        problem = f"it returned a write on {victim}, which was cut off before that write"
-    else:
-        return
-    raise WrongMethod("read_replica", f"{problem}: {ADVICE}")
+async def _prove_only_replicas_hold(cluster: RunningCluster, reader: ReplicaReader) -> None:
+    """If further nodes show a write, `replicas` has left out one that may be behind, or `read_replica` asks others."""
+    nodes, key, strays = cluster.world.nodes, "", list[str]()
+    for _ in range(STRAY_KEYS):
+        replicas = await reader.find_replicas(key := cluster.canaries.make_key())
+        if not replicas or len(replicas) == len(nodes) or await _write(cluster, replicas[0], key):
+            return
+        await asyncio.sleep(PAUSE_S)
+        holders = list[str]()
+        with suppress(UsageError):  # the client need not expect what a node answers about the keys of others
+            holders = [node for node, copy in (await reader.read({key: nodes}))[key].items() if copy.ids]
+        if not {*holders} > {*replicas}:
+            return
+        strays = [node for node in holders if node not in replicas]
+    raise WrongMethod(
+        "replicas",
+        f"it does not name {strays[0]} for {key}, but `read_replica` returned that key there: name all nodes that "
+        "store a key, and let `read_replica` ask no other node",
+    )
+
+
+async def _prove_read_is_stale(cluster: RunningCluster, reader: ReplicaReader, key: str, victim: str) -> int:
+    """Returns how long the quickest read took."""
+    times_ns: list[int] = []
+    while len(times_ns) < WAITING_READS and all(each > WAITING_NS for each in times_ns):
+        copy, taken_ns = await _time_read(cluster, reader, key, victim)
+        if copy is None:
+            problem = f"it failed on {victim}, which was cut off ({reader.errors[victim]})"
+            raise WrongMethod("read_replica", f"{problem}: {ADVICE}")
+        if copy.ids:
+            problem = f"it returned a write on {victim}, which was cut off before that write"
+            raise WrongMethod("read_replica", f"{problem}: {ADVICE}")
+        times_ns.append(taken_ns)
+    return min(times_ns)
+
+
+async def _prove_read_has_not_waited(
+    cluster: RunningCluster, reader: ReplicaReader, key: str, victim: str, cut_off_ns: int
+) -> None:
+    """A read that asks other nodes may fall back on its own copy. It then is slow in a partition, and never stale after it."""
+    for _ in range(RECONNECTING_READS):
+        copy, taken_ns = await _time_read(cluster, reader, key, victim)
+        if cut_off_ns > WAITING_FACTOR * taken_ns:
+            if copy is None or not copy.ids:
+                return
+            raise WrongMethod(
+                "read_replica",
+                f"it waited for {cut_off_ns / SECOND:.2g} s on {victim} while that was cut off, and returned the missed "
+                f"write as soon as it was quick again: {ADVICE}",
+            )
+
+
+async def _time_read(
+    cluster: RunningCluster, reader: ReplicaReader, key: str, node: str
+) -> tuple[Copy | None, int]:
+    began_ns = cluster.world.now_ns()
+    copy = (await reader.read({key: [node]}))[key].get(node)
+    return copy, cluster.world.now_ns() - began_ns
+
+
+async def _prove_parts_are_shared(cluster: RunningCluster) -> None:
+    """A node whose parts no other node reports is compared with none."""
+    nodes = cluster.world.nodes
+    with ExitStack() as stack:
+        answers = [await stack.enter_context(closing(each)).digest() for each in connect(cluster, nodes)]
+    parts = {node: each for node, each in zip(nodes, answers, strict=True) if isinstance(each, dict)}
+    copies = Counter(part for own in parts.values() for part in own)
+    for node, own in parts.items() if len(parts) == len(nodes) > 1 else ():
+        if own and all(copies[part] == 1 for part in own):
+            raise WrongMethod(
+                "digest",
+                f"no other node reports a part of {node}, such as {next(iter(own))!r}: give each part the same name on "
+                "all of its replicas",
+            )
 
 
 async def _prove_digest_is_stale(cluster: RunningCluster, writer: str, victim: str) -> None:

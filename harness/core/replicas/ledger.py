@@ -42,6 +42,8 @@ class _Write:
     effective_ns: int = NEVER
     """When it ended, or when a read first returned its value."""
     acknowledged_ns: int = NEVER
+    certain_ns: int = NEVER
+    """When it was acknowledged or first read. A write that has timed out may take effect at any time until then."""
 
 
 class Shortfall(NamedTuple):
@@ -125,6 +127,7 @@ class Ledger:
         write.effective_ns = min(write.effective_ns, end.time)
         if end.type == "ok":
             write.acknowledged_ns, self.has_acknowledged = end.time, True
+            write.certain_ns = min(write.certain_ns, end.time)
         elif end.type == "fail":
             self._count -= self._keys.get(end.key, {}).pop(write.id, None) is not None
         elif end.key in self._keys:
@@ -136,6 +139,7 @@ class Ledger:
         for id in ids:
             if id in writes:
                 writes[id].effective_ns = min(writes[id].effective_ns, read.time)
+                writes[id].certain_ns = min(writes[id].certain_ns, read.time)
 
     def list_keys(self, after_ns: int, by_ns: int) -> list[Any]:
         """Returns the keys with a write that was acknowledged between these times, the latest key first."""
@@ -230,16 +234,20 @@ def _compare_registers(
     writes: dict[Any, _Write], owed: Sequence[_Write], held: Holdings, by_ns: int
 ) -> Shortfall:
     latest = owed[-1]
-    deletes = (write for write in writes.values() if write.is_delete)
-    last_delete = max(deletes, key=attrgetter("effective_ns"), default=None)
+    are_equal = len({frozenset(ids) for ids in held.values()}) == 1
+    # If all replicas hold a write that has timed out, it may have come late and won. If they differ, some are behind anyway.
+    find_time_ns = attrgetter("certain_ns" if are_equal else "effective_ns")
+    last_delete = max((write for write in writes.values() if write.is_delete), key=find_time_ns, default=None)
     may_be_empty = any(write.expires for write in writes.values())
     sources = {
         node: writes.get(next(iter(ids))) if ids else last_delete
         for node, ids in held.items()
         if ids or not may_be_empty
     }
-    outdated = [node for node, each in sources.items() if each is None or each.effective_ns < latest.began_ns]
-    if len({frozenset(ids) for ids in held.values()}) == 1:
+    outdated = [
+        node for node, each in sources.items() if each is None or find_time_ns(each) < latest.began_ns
+    ]
+    if are_equal:
         return Shortfall(missing=[latest.id] if outdated else [])
     if outdated:
         return Shortfall(outdated)

@@ -12,10 +12,13 @@ CURVE_MAX = 200
 """The maximum number of points in a curve."""
 
 
-def measure(source: Source, moment: Moment, end_ns: int, *, is_cut: bool, is_obscured: bool) -> Measurement:
+def measure(
+    source: Source, moment: Moment, end_ns: int, *, is_cut: bool, is_obscured: bool, is_blind: bool
+) -> Measurement:
     """Returns the convergence time after a moment, as far as it is known at `end_ns`.
 
     If it `is_cut`, the next fault began at that time. If it `is_obscured`, a fault has kept sunder from some nodes.
+    If it `is_blind`, a silent node has hidden whether the replicas still differ.
     """
     unmeasured = Measurement(
         round=moment.round,
@@ -34,7 +37,7 @@ def measure(source: Source, moment: Moment, end_ns: int, *, is_cut: bool, is_obs
         what=f"{', '.join(source.silent)} did not answer" if source.silent else "",
         curve=((0, 0),),
     )
-    is_behind = any(lag.arrived_ns is None for lag in source.lags)
+    is_behind = not is_blind and any(lag.arrived_ns is None for lag in source.lags)
     if source.known_ns is None or source.known_ns > end_ns or not (source.has_agreed or is_behind or is_cut):
         time = unmeasured
     else:

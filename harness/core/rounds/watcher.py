@@ -82,6 +82,8 @@ class _Watch:
     """Whether it measures a convergence time."""
     has_limit: bool = True
     """Whether a limit on that time applies to it."""
+    asked_ns: int = 0
+    """When its latest poll began."""
     awaited_ns: int = NEVER
     """Since when the run has been waiting for these replicas."""
     cut_ns: int = NEVER
@@ -146,8 +148,8 @@ class Watcher:
         source = watch.source
         with closing(source):
             while True:
-                asked_ns, is_cut = self._world.now_ns(), watch.cut_ns != NEVER
-                is_last = is_cut or asked_ns >= self._find_end_ns(watch)
+                watch.asked_ns, is_cut = self._world.now_ns(), watch.cut_ns != NEVER
+                is_last = is_cut or watch.asked_ns >= self._find_end_ns(watch)
                 if source.looks_back or watch.moment.is_quiet:
                     await source.poll(is_last=is_last)
                 elif not is_cut:  # the next fault interrupts it, because it may wait for a stopped node
@@ -158,7 +160,7 @@ class Watcher:
                 if watch.awaited_ns != NEVER:
                     self._session.report_progress()
                 if watch.cut_ns == NEVER:
-                    await self._step(watch, partial(self._world.sleep, self._find_pause_ns(watch, asked_ns)))
+                    await self._step(watch, partial(self._world.sleep, self._find_pause_ns(watch)))
 
     async def _step(self, watch: _Watch, work: Callable[[], Awaitable[None]]) -> None:
         async def perform() -> None:
@@ -188,9 +190,9 @@ class Watcher:
         end_ns = max(watch.started_ns, watch.awaited_ns, source.ready_ns) + patience_ns
         return max(end_ns, watch.awaited_ns + allowed_ns) if is_patient else end_ns
 
-    def _find_pause_ns(self, watch: _Watch, asked_ns: int) -> int:
+    def _find_pause_ns(self, watch: _Watch) -> int:
         """The pause grows with the time so far. Polls are also due right before and after the limit, and when the time is over."""
-        source, now_ns = watch.source, self._world.now_ns()
+        source, asked_ns, now_ns = watch.source, watch.asked_ns, self._world.now_ns()
         began_ns = source.written_ns or watch.moment.at_ns
         since_ns = 0 if source.is_confirming else now_ns - max(began_ns, source.changed_ns or 0)
         pause_ns = min(since_ns, LOOK_BACK_NS_MAX) if source.looks_back else since_ns * PAUSE_SHARE
@@ -216,8 +218,16 @@ class Watcher:
         return EXITED in map((await self._world.absent()).get, source.silent)
 
     def _measure(self, watch: _Watch) -> Measurement:
-        end_ns, is_cut = min(watch.cut_ns, self._world.now_ns()), watch.cut_ns != NEVER
-        return measure(watch.source, watch.moment, end_ns, is_cut=is_cut, is_obscured=watch.is_obscured)
+        source, is_cut = watch.source, watch.cut_ns != NEVER
+        has_seen_lag = any(lag.lacked_ns >= watch.asked_ns for lag in source.lags)
+        return measure(
+            source,
+            watch.moment,
+            min(watch.cut_ns, self._world.now_ns()),
+            is_cut=is_cut,
+            is_obscured=watch.is_obscured,
+            is_blind=bool(source.silent) and not (has_seen_lag or self.proof),
+        )
 
     def _record(self, watch: _Watch) -> Measurement:
         source, session, found = watch.source, self._session, self._measure(watch)

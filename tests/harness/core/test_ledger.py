@@ -56,6 +56,13 @@ def test_of_concurrent_writes_a_plain_register_needs_the_same_one_and_siblings_n
     assert [compare(writes, [1], [2], siblings=each) for each in (False, True)] == [["n1"], ["n1", "n2"]]
 
 
+@pytest.mark.parametrize(("f", "held"), [("put", [1]), ("delete", [])])
+def test_a_write_that_has_timed_out_may_win_later(f: str, held: list[int]) -> None:
+    writes = [write(1, 1, 2, f=f, end="info"), write(2, 3, 4)]
+    assert compare(writes, held, held, siblings=False) == []
+    assert compare(writes, held, [2], siblings=False) == ["n1"]
+
+
 @pytest.mark.parametrize(("is_truncated", "expected"), [(False, ["n2"]), (True, [])])
 def test_a_truncated_clock_excuses_a_replaced_value(is_truncated: bool, expected: list[str]) -> None:
     assert compare([FIRST, SECOND], [2], [1, 2], siblings=True, is_truncated=is_truncated) == expected
