@@ -70,7 +70,8 @@ class Scene(Cluster):
         assert self.world.errors == []
         logs = self.world.logs()
         for log in logs.values():
-            assert "Traceback" not in log, log
+            # A node may fail to start on a broken disk. The simulator logs that with a traceback.
+            assert log.count("Traceback") <= log.count("could not start: DiskError"), log
         return logs
 
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from commands import count_lines, printed
 
+from sunder.checkers.figures.convergence import refute
 from sunder.checkers.figures.counts import Figures, SiblingCounts, WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.cli.console import print_result
@@ -32,6 +33,7 @@ def test_help_has_the_defaults_of_the_project(workdir: Path, more: str, shown: s
 
 def test_the_figures_are_never_shortened(capsys: pytest.CaptureFixture[str]) -> None:
     writes, siblings = WriteCounts(kept=10**6, not_judged=10**6), SiblingCounts(excused=10**6, answers=1)
-    figures = Figures(writes=writes, siblings=siblings, diverged=True)
+    figures = Figures(writes=writes, siblings=siblings, convergence=refute(None, "they differ on k1"))
     print_result(Result(verdict=Valid.VALID, message="long " * 100, figures=figures), {}, verbose=False)
-    assert "truncated clocks); convergence: broken" in " ".join(capsys.readouterr().out.split())
+    said = " ".join(capsys.readouterr().out.split())
+    assert "truncated clocks); convergence: never agreed (they differ on k1)" in said
