@@ -71,7 +71,7 @@ class DynamoInspector(Inspector):
         return {node: Probe(self._world.transport(node, client=caller), node) for node in self._world.nodes}
 
     async def watch(self, node: str, goes_on: Callable[[], bool]) -> None:
-        probe = self._open_probes(PROBE)[node]  # a probe can handle only one request at a time
+        probe = self._open_probes(PROBE)[node]  # its own, so that no other request waits for it
         turn = 0
         while goes_on():
             await self._world.sleep(OBSERVE_EVERY_NS)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from base64 import b64decode
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
@@ -28,13 +29,16 @@ class Probe:
 
     transport: Transport
     node: str
+    _turn: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
+    """Several watches may ask at once, but a transport takes one request at a time."""
 
     async def _page(self, path: str) -> Any:
         return msgspec.json.decode(await self._bytes(path))
 
     async def _bytes(self, path: str, query: bytes | None = None, *, may_lack: bool = False) -> bytes:
         request = build_request("GET" if query is None else "POST", path, self.node, query)
-        response = await self.transport.request(request, PROBE_TIMEOUT_NS)
+        async with self._turn:
+            response = await self.transport.request(request, PROBE_TIMEOUT_NS)
         status, _, body = split_response(response)
         if status != 200 and not (may_lack and status == 404):
             raise Silence(f"{path}: status {status}")
