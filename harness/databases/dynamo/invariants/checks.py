@@ -216,7 +216,9 @@ class Invariants:
         # fallback nodes are asked too late.
         if node.ring.version or 3 * config.replica_timeout_ms > timeout_ms:
             return
-        reached = self._reachability.find_reachable(name, timeout_ms * 1_000_000)
+        members = node.ring.order(node.ring.range_of(key))  # a spare node stores nothing until it has joined
+        in_reach = self._reachability.find_reachable(name, timeout_ms * 1_000_000)
+        reached = [each for each in members if each in in_reach]
         reached_primaries = [primary for primary in find_primaries(node, key)[0] if primary in reached]
         quorums = (
             int(query.get(each) or setting(node, key, each))

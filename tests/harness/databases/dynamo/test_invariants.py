@@ -197,3 +197,14 @@ def test_a_read_may_fail_if_the_only_copy_in_reach_has_just_arrived(again_ns: in
             invariant(s, invariants.Failed(b"b/y", request("GET")), late, times=NEEDLESS_MAX + 1)
 
     assert [broken.kind for broken in reported(deliver_late)] == kinds
+
+
+def test_a_spare_node_in_reach_does_not_make_a_failure_needless():
+    async def cut_off_with_spare(s):
+        links = {link for a in ("n1", "n5") for b in ("n2", "n3", "n4") for link in ((a, b), (b, a))}
+        await s.world.inject(Partition("halves", tuple(sorted(links)), "drop"))
+        await s.world.sleep(5_000_000_000)
+        invariant(s, invariants.Failed(KEY, request("PUT")), times=NEEDLESS_MAX + 1)
+
+    assert [broken.kind for broken in reported(cut_off_with_spare)] == ["needless-failures"]
+    assert reported(cut_off_with_spare, members=("n1", "n2", "n3", "n4")) == []
