@@ -29,6 +29,7 @@ from sunder.checkers.verdict import (
     mark_unmet,
 )
 from sunder.history.history import History, Operation
+from sunder.history.op import BUILT_IN
 
 EXCUSED_VALUES_MIN, EXCUSED_SHARE_MIN = 8, 0.25
 """A truncation explains that an old value returns now and then, from a replica that has lagged. It does not explain
@@ -84,8 +85,9 @@ class Siblings(Checker):
             truncated_anomalies=total.excused,
         )
         scope = Scope.of_answers(history, "get", "put").counting(total.answers, "replies")
-        # The simulator sees the entries themselves, and `invariants` judges each truncation.
-        proofs = [] if history.header.simulated and guarantee.clock_entries else _doubt_the_excuse(total)
+        # The simulator sees the entries of the built-in store only. There, `invariants` judges each truncation.
+        is_watched = history.header.simulated and history.header.system == BUILT_IN
+        proofs = [] if is_watched and guarantee.clock_entries else _doubt_the_excuse(total)
         return conclude(history, self, found, undecided, counts=counts, scope=scope, proofs=proofs)
 
 

@@ -136,3 +136,10 @@ def test_a_wrong_truncation_shows_in_the_answers_and_in_the_invariants(bug):
     history = run_planted(bug, workload="set", nemesis="kill", time="8s", rate=20)
     verdicts = check_all(history, ["siblings", "invariants"], witnesses=False)
     assert [each.valid for each in verdicts] == ["invalid", "invalid"]
+
+
+@pytest.mark.parametrize(("system", "doubts"), [("dynamo", 0), ("own", 1)])
+def test_the_simulator_vouches_only_for_the_truncations_of_the_built_in_store(system, doubts):
+    scene = *chain(6), get(1, 6, truncated=True)
+    verdict = judge("siblings", *scene, guarantee={"clock_entries": 3}, system=system, simulated=True)
+    assert [each.obligation for each in verdict.proofs].count("excuse:truncation") == doubts
