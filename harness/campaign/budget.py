@@ -6,7 +6,8 @@ Each phase gets a share of the remaining time, so the time that one phase does n
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
 
@@ -81,6 +82,7 @@ class Budget:
     """The part of the listed jobs that have ended."""
     list_rows: Callable[[], Sequence[Row]] = tuple
     """Returns one progress row for each busy worker."""
+    paused_at: float | None = None
 
     @property
     def end(self) -> Deadline:
@@ -118,12 +120,22 @@ class Budget:
         reserve = (shrink := SHRINK if shrinks else 0) + trace
         return Turn(self.take(1 - reserve), self.take(1 - reserve / 2), shrink and shrink / reserve)
 
+    @contextmanager
+    def paused(self) -> Generator[None]:
+        """Stops the clock for work that a machine does only once, such as building an image."""
+        self.paused_at = time.monotonic()
+        try:
+            yield
+        finally:
+            self.began += time.monotonic() - self.paused_at
+            self.paused_at = None
+
     def tell(self, doing: str) -> None:
         self.doing = doing
 
     def make_board(self) -> Board | None:
         """Returns the progress, or None after the end. The bar follows the time or the jobs, whichever is further."""
-        spent = time.monotonic() - self.began
+        spent = (self.paused_at or time.monotonic()) - self.began
         clock = screen.duration(spent) + (
             f" of {screen.duration(self.seconds)}" if self.seconds < inf else ""
         )

@@ -81,7 +81,7 @@ class Runner(msgspec.Struct, frozen=True):
         return result
 
     def _execute(self, schedule: Schedule | None) -> Result:
-        test = build_test(self.replay.settings, schedule)
+        (test := build_test(self.replay.settings, schedule)).world.prepare(test.database)
         if test.world.simulated or not self.saves:
             with self.watch() as progress:
                 return execution.run(test, progress=progress, keeps_evidence=test.world.pins_choices)

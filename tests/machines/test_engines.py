@@ -4,7 +4,7 @@ import pytest
 from other_machine import Shell
 
 from sunder.harness.common import exits
-from sunder.harness.worlds.containers.image import PULLED_BASE
+from sunder.harness.worlds.containers.base_image import PULLED_BASE
 
 pytestmark = pytest.mark.nightly
 
@@ -81,5 +81,6 @@ def test_a_java_that_debian_13_lacks_is_replaced(installed: Shell) -> None:
 
 @pytest.mark.parametrize("command", ["doctor --world docker", "image", "run --world docker"])
 def test_podman_is_refused(installed: Shell, command: str) -> None:
-    printed = installed(f"DOCKER_CONTEXT=podman sunder {command}", exits.HARNESS_ERROR)
+    code = exits.HARNESS_ERROR if command.startswith("doctor") else exits.USAGE
+    printed = installed(f"DOCKER_CONTEXT=podman sunder {command}", code)
     assert "Podman is not supported" in printed

@@ -34,11 +34,12 @@ from sunder.harness.campaign.repository import (
 )
 from sunder.harness.campaign.source import Source, watch_build
 from sunder.harness.campaign.triage import Summary
+from sunder.harness.campaign.worlds import prepare_worlds
 from sunder.harness.cli.commands.run import arguments
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
-from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.errors import MachineProblem, NotSetUp, UsageError
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
@@ -158,6 +159,8 @@ def campaign(
         plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
         if not (dry_run or cluster):
             check_worlds(plan)
+            with budget.paused():
+                plan = prepare_worlds(plan, screen.note)
         if not dry_run:
             plan = text_workloads.leave_out_unfit(plan, budget.take(PREPARE).seconds_left, screen.note)
         plan = replace(
@@ -287,7 +290,7 @@ def load(name: str, budget: Budget, *, builds: bool) -> None:
 
 
 def check_worlds(plan: config.Plan) -> None:
-    """Raises MachineProblem if this machine cannot run a world of the plan, because all its jobs would fail alike.
+    """Raises NotSetUp if this machine cannot run a world of the plan, because all its jobs would fail alike.
 
     If sunder has fallen back to that world, the message begins with the world that it would have preferred.
     """
@@ -295,7 +298,7 @@ def check_worlds(plan: config.Plan) -> None:
         if WORLDS[name].why_unavailable():
             preferred = [each for each in WORLDS.values() if plan.shares and each.confirmed_in == name]
             reasons = ((each.where, each.why_unavailable()) for each in (*preferred, WORLDS[name]))
-            raise MachineProblem(
+            raise NotSetUp(
                 " ".join(f"No job can run {where}: {why.rstrip('.')}." for where, why in reasons if why)
             )
 

@@ -213,7 +213,8 @@ def execute(settings: Settings, *, as_json: bool, verbose: bool) -> int:
     """Runs one test in a new run folder and prints its result."""
     from sunder.harness.reproduce.determinism import confirm_failure
 
-    test, recording = build_test(settings), Recording.begin(settings)
+    (test := build_test(settings)).world.prepare(test.database)
+    recording = Recording.begin(settings)
     announce(settings)
     try:
         result = run_in_folder(test, recording, watch=watch_run, confirm=confirm_failure)

@@ -108,6 +108,12 @@ class World:
     def __init_subclass__(cls) -> None:
         cls.options = {**cls.options, **collect_options(cls)}
 
+    def prepare(self, database: Database) -> None:
+        """Builds what all runs of a database share, such as images, unless it exists. Raises MachineProblem if it cannot.
+
+        A run builds what it lacks anyway. Commands call this first, so that no time limit includes the build.
+        """
+
     def open(self, cluster: ClusterView, folder: Path | None) -> RunningWorld:
         """Prepares the nodes of `cluster.test` without starting them. `folder` is for their logs."""
         raise NotImplementedError

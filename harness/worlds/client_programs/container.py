@@ -135,7 +135,7 @@ class ContainerPrograms(Launcher):
         with self._turn:
             client = self._connect()
             options = {"pid_mode": "host", "network_mode": "none", "security_opt": UNCONFINED}
-            made = self._run(client, images.current(client), ["sleep", "infinity"], **options)
+            made = self._run(client, images.provide_node_image(client), ["sleep", "infinity"], **options)
             return ContainerShell("the clients", client, made.id)
 
     async def _ask_helper(self, command: str) -> str:

@@ -17,7 +17,7 @@ import requests
 import urllib3.exceptions
 
 from sunder.harness.common import limits
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.errors import NodeProblem, NotSetUp
 from sunder.harness.common.processes import is_in_container, unique_id
 from sunder.harness.worlds.nodes.agents.guard import RESTORED
 from sunder.harness.worlds.nodes.program import HOME
@@ -34,9 +34,7 @@ LOCAL = "unix:///var/run/docker.sock"
 STANDARD_OUTPUT = 1
 
 RUN_LABEL = "sunder.run"
-"""The label with the name of the run that a container or network belongs to. While an image is being built, its label
-contains a random name.
-"""
+"""The label with the name of the run that a container or network belongs to. It is empty in images."""
 
 OWNER_LABEL = "sunder.owner"
 """The label with the `unique_id` of the process that created a container or network."""
@@ -77,7 +75,7 @@ POLL_S = 1.0
 """The time between two checks whether a helper container still exists."""
 
 
-class NoEngine(DockerProblem):
+class NoEngine(DockerProblem, NotSetUp):
     """No Docker engine is reachable."""
 
 

@@ -18,6 +18,7 @@ from sunder.harness.core.spec.database import DIRECTORY
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.containers import image
+from sunder.harness.worlds.containers.building import NoImage, exists
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     OWNER_LABEL,
@@ -173,12 +174,8 @@ class Containers(Provider):
     def _check_engine(self) -> None:
         client = engine()
         self._clients.append(client)
-        try:
-            client.images.get(self._image)
-        except docker.errors.ImageNotFound as missing:
-            raise image.NoImage(
-                f"There is no node image {self._image}: build it with `sunder image`."
-            ) from missing
+        if not exists(client, self._image):
+            raise NoImage(f"The image {self._image} has just been removed: try again, and sunder builds it.")
         # Remove the leftovers of earlier runs. If the engine cannot remove all of them, start this run anyway.
         reap_containers(client, all=False, wait_seconds=5.0)
         processes.end_orphans(wait_seconds=0.0)
@@ -321,14 +318,14 @@ def routes(table: str) -> Iterator[IPv4Network]:
 def examine_containers(tag: str = "") -> Diagnosis:
     """Starts a temporary container, and tries each way of injecting faults there. `tag` is its image, by default the node image.
 
-    Reports a missing engine or image in the result, without raising an error.
+    Reports a missing engine, or an image that cannot be built, in the result, without raising an error.
     """
     try:
         with open_engine() as client:
             version = Check("engine", f"Docker {client.version()['Version']}")
             try:
-                tag = tag or image.current(client)
-            except image.NoImage as missing:
+                tag = tag or image.provide_node_image(client)
+            except NoImage as missing:
                 return _unusable(str(missing), version, Check("image", str(missing)))
             supports = diagnosis.supports(_try_mechanisms(client, tag)) | {MOVABLE.family: MOVABLE}
             return Diagnosis(supports, (version, Check("image", tag)))

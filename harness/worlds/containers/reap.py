@@ -1,4 +1,4 @@
-"""Removes containers, networks and images that dead runs left in the engine."""
+"""Removes containers, networks, volumes and images that dead runs left in the engine."""
 
 import time
 from concurrent.futures import wait
@@ -36,7 +36,7 @@ class Reaped(msgspec.Struct, frozen=True):
 
 
 class Leftover(NamedTuple):
-    """A container, network, volume or image that belongs to a run or a build."""
+    """A container, network or volume that belongs to a run or a build."""
 
     kind: str
     id: str
@@ -47,7 +47,7 @@ class Leftover(NamedTuple):
 def reap_containers(
     client: Engine, all: bool = True, *, dry_run: bool = False, run: str = "", wait_seconds: float = REMOVAL_S
 ) -> Reaped:
-    """Removes the containers, networks and volumes of dead runs, and the images of killed builds and of deleted copies.
+    """Removes the containers, networks and volumes of dead runs, and the images of deleted copies.
 
     With `all`, also removes containers that were meant to keep running after their run. With `dry_run`, removes
     nothing, and returns what would be removed. `wait_seconds` is the maximum time to spend on the leftovers of each
@@ -80,7 +80,7 @@ def reap_containers(
 def remove(
     client: Engine, run: str, *, wait_seconds: float = REMOVAL_S, has_faults: bool = True
 ) -> list[Leftover]:
-    """Removes the containers, networks, volumes and images of one run. Returns those that could not be removed.
+    """Removes the containers, networks and volumes of one run. Returns those that could not be removed.
 
     Tries for up to `wait_seconds`. It is safe to remove the same run from several processes at the same time.
     If `has_faults` is True, the containers of a user may still have faults, so these faults are ended first.
@@ -106,7 +106,7 @@ def _list_images_of_deleted_copies(client: Engine) -> list[str]:
 
 
 def _find_labelled(client: Engine, label: str) -> list[Leftover]:
-    """Returns all containers, networks and volumes with this label, and the unnamed images of unfinished builds."""
+    """Returns all containers, networks and volumes with this label."""
     wanted = {"label": label}
     api: Any = client.api
     volumes_found: list[Any] = api.volumes(filters=wanted)["Volumes"] or []
@@ -121,15 +121,11 @@ def _find_labelled(client: Engine, label: str) -> list[Leftover]:
         Leftover("network", each["Id"], each["Name"], each["Labels"]) for each in api.networks(filters=wanted)
     ]
     volumes = [Leftover("volume", each["Name"], each["Name"], each["Labels"]) for each in volumes_found]
-    images = [
-        Leftover("image", each["Id"], each["Id"].removeprefix("sha256:")[:12], each["Labels"])
-        for each in api.images(filters={**wanted, "dangling": True})
-    ]
-    return [*containers, *networks, *volumes, *images]
+    return [*containers, *networks, *volumes]
 
 
 def _remove(client: Engine, part: Leftover, has_faults: bool) -> None:
-    """Tries to remove a container, network, volume or image. The engine refuses, for example, if a volume is in use."""
+    """Tries to remove a container, network or volume. The engine refuses, for example, if a volume is in use."""
     api: Any = client.api
     try:
         match part.kind:
@@ -137,10 +133,8 @@ def _remove(client: Engine, part: Leftover, has_faults: bool) -> None:
                 _remove_container(client, part.id, has_faults)
             case "network":
                 api.remove_network(part.id)
-            case "volume":
-                api.remove_volume(part.id)
             case _:
-                api.remove_image(part.id)
+                api.remove_volume(part.id)
     except docker.errors.NotFound:
         pass
     except docker.errors.APIError:

@@ -16,7 +16,6 @@ from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     DockerProblem,
     Engine,
-    NoEngine,
     labels,
     new_run,
     open_engine,
@@ -36,14 +35,12 @@ CONNECT_S = 5.0
 
 
 def find_obstacle() -> str:
-    """Returns why the controller must run inside the engine. Returns "" if it need not, or if there is no engine or image.
+    """Returns why the controller must run inside the engine. Returns "" if it need not.
 
-    Raises DockerProblem if the engine cannot start a container.
+    Raises DockerProblem if there is no engine, or if it cannot start a container.
     """
     try:
         return _examine_route()
-    except (NoEngine, image.NoImage):  # the next step reports this
-        return ""
     except docker.errors.APIError as trouble:
         raise DockerProblem(f"The engine could not start a container: {trouble.explanation}") from trouble
 
@@ -51,7 +48,7 @@ def find_obstacle() -> str:
 @cache
 def _examine_route() -> str:
     with open_engine() as client:
-        tag = image.current(client)
+        tag = image.provide_node_image(client)
         if not processes.has_proc():
             return "this machine has no /proc"
         return "" if _reaches_container(client, tag) else "this machine has no route to containers"

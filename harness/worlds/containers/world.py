@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
-from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.errors import NodeProblem, NotSetUp
 from sunder.harness.common.processes import count_cores
 from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.parts import Deployment, Timing
@@ -191,6 +191,19 @@ class Docker(ContainerWorld):
         with suppress(NoEngine, OSError), open_engine() as client:
             reap_containers(client, all=False)
 
+    def prepare(self, database: Database) -> None:
+        from sunder.harness.worlds.containers.engine import open_engine
+        from sunder.harness.worlds.containers.image import with_packages
+        from sunder.harness.worlds.containers.route import find_obstacle
+
+        with open_engine() as client:
+            with_packages(client, database.packages, screen.note)
+            if find_obstacle():
+                from sunder.harness.worlds.containers.controller import outside
+
+                needs_compose = self.find_compose_file(database) is not None
+                outside.build_image(client, database.name, needs_compose=needs_compose)
+
     def provide(self, test: Test, folder: Path) -> Provider:
         from sunder.harness.worlds.containers.engine import open_engine
         from sunder.harness.worlds.containers.image import with_packages
@@ -233,10 +246,14 @@ class Docker(ContainerWorld):
         return outside.record(test, folder, progress)
 
     def diagnose(self) -> Diagnosis:
+        from sunder.harness.worlds.containers.building import NoImage
         from sunder.harness.worlds.containers.provider import examine_containers
         from sunder.harness.worlds.containers.route import find_obstacle
 
-        if not (obstacle := find_obstacle()):
+        obstacle = ""
+        with suppress(NotSetUp, NoImage):  # the diagnosis reports these
+            obstacle = find_obstacle()
+        if not obstacle:
             return examine_containers()
         from sunder.harness.worlds.containers.controller import outside
         from sunder.harness.worlds.nodes import diagnosis
@@ -255,12 +272,11 @@ class Docker(ContainerWorld):
             return "SUNDER_NO_DOCKER=1"
         if os.environ.get("SUNDER_REQUIRE_DOCKER") == "1":
             return ""
-        from sunder.harness.worlds.containers.engine import DockerProblem, open_engine
-        from sunder.harness.worlds.containers.image import current
+        from sunder.harness.worlds.containers.engine import DockerProblem, open_engine, refuse_podman
 
         try:
             with open_engine() as client:
-                current(client)
+                refuse_podman(client)
         except DockerProblem as trouble:
             return str(trouble)
         return ""

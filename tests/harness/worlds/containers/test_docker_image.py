@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import secrets
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from commands import printed, refused
 from containers import node_image
 from docker_nodes import docker_engine
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.worlds.containers import image, provider
-from sunder.harness.worlds.containers.image import NoImage
+from sunder.harness.worlds.containers import building, image, provider
+from sunder.harness.worlds.containers.building import NoImage
+from sunder.harness.worlds.containers.engine import RUN_LABEL
 from sunder.nemeses.fault import FAMILIES
 
 
@@ -38,15 +42,63 @@ def test_the_packages_of_a_system_are_installed_once(monkeypatch: pytest.MonkeyP
         assert image.run_once(client, made, ["redis-server", "--version"])[0] == 0
 
 
+@pytest.fixture
+def stale(monkeypatch: pytest.MonkeyPatch):
+    """The engine has only an image of another version, under a name of this test. Yields the list of downloads."""
+    base, name, downloads = node_image(), f"sunder-test-{secrets.token_hex(4)}", list[Path]()
+    monkeypatch.setattr(image, "IMAGE", name)
+    monkeypatch.setattr(image, "SCRIPT", "touch /built")
+    monkeypatch.setattr(image, "provide_base", lambda *_: base)
+    monkeypatch.setattr(image, "fetch", lambda site, *_: (site.mkdir(), downloads.append(site)))
+    with docker_engine() as client:
+        client.images.get(base).tag(name, "old")
+        yield downloads
+        for tag in [tag for each in client.images.list(name) for tag in each.tags if tag.startswith(name)]:
+            client.images.remove(tag)
+
+
 @pytest.mark.docker
-def test_an_image_of_another_version_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
-    node_image()
-    monkeypatch.setattr(image, "requirements", lambda: ["msgspec==0"])
-    with (
-        docker_engine() as client,
-        pytest.raises(NoImage, match="no node image of this version of sunder: build it"),
-    ):
-        image.current(client)
+def test_a_stale_image_is_replaced_once_for_all_who_need_it(stale) -> None:
+    def provide(_) -> str:
+        with docker_engine() as client:
+            return image.with_packages(client, ())
+
+    with ThreadPoolExecutor(3) as threads:
+        (tag,) = {*threads.map(provide, range(3))}
+    assert len(stale) == 1
+    with docker_engine() as client:
+        assert image.run_once(client, tag, ["ls", "/built"])[0] == 0
+        assert client.images.get(tag).labels[RUN_LABEL] == ""  # or its containers would be reaped
+
+
+@pytest.mark.docker
+def test_a_failed_build_says_why_and_leaves_no_image() -> None:
+    with docker_engine() as client:
+        with pytest.raises(NoImage, match=r"sunder-test-failed:1 could not be built: no such package$"):
+            building.build(
+                client, "sunder-test-failed:1", node_image(), "echo no such package >&2; false; true"
+            )
+        assert not building.exists(client, "sunder-test-failed:1")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "run --world docker",
+        "campaign --system dynamo --world docker",
+        "replay saved.json --world docker",
+        "image",
+    ],
+)
+def test_without_an_engine_one_sentence_says_what_to_do(words, monkeypatch, tmp_path) -> None:
+    monkeypatch.setenv("DOCKER_HOST", f"unix://{tmp_path}/nobody.sock")
+    monkeypatch.delenv("SUNDER_REQUIRE_DOCKER", raising=False)
+    monkeypatch.delenv("SUNDER_NO_DOCKER", raising=False)
+    monkeypatch.chdir(tmp_path)
+    if "replay" in words:
+        printed(["run", "--time", "1s", "--seed", "1", "--nemesis", "none"])
+        Path("saved.json").write_text(printed(["replay", "runs/latest", "--dry-run"]).out)
+    assert "install one" in refused(words.split())
 
 
 @pytest.mark.alone
@@ -60,7 +112,7 @@ def test_a_local_image_can_be_the_base() -> None:
         try:
             assert built != tag
             # Runs use the image that was built last.
-            assert image.current(client) == built
+            assert image.find_node_image(client) == built
             assert image.run_once(client, built, ["python3", "-c", "import msgspec, uvloop"])[0] == 0
         finally:
             client.images.get(tag).tag(image.IMAGE, "latest")

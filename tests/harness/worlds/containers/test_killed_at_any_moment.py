@@ -110,7 +110,7 @@ class Victim:
 
 
 def ours(client: Engine) -> dict[str, dict[str, str]]:
-    """All containers, networks and images of sunder in the engine, with their labels."""
+    """All containers and networks of sunder in the engine, with their labels."""
     found: dict[str, dict[str, str]] = {}
     api: Any = client.api
     marked = {"label": OWNER_LABEL}
@@ -118,8 +118,6 @@ def ours(client: Engine) -> dict[str, dict[str, str]]:
         found[f"container {each['Names'][0]}"] = each["Labels"]
     for each in api.networks(filters=marked):
         found[f"network {each['Name']}"] = each["Labels"]
-    for each in api.images(filters={**marked, "dangling": True}):
-        found[f"image {each['Id'][:20]}"] = each["Labels"]
     return found
 
 
