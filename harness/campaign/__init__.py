@@ -27,8 +27,8 @@ The log (records.py, log.py)
     failures (evidence.py). So it is all that CI must keep.
 
 The disk budget (disk_budget.py, retention.py)
-    A campaign deletes runs and older pages whenever the folder `runs` nears its budget. Passing runs go first. The last
-    evidence of an open failure never goes, and neither do the user's own files.
+    A campaign deletes its own runs and older pages whenever its folder nears its budget, and says so. Passing runs go
+    first. The last evidence of an open failure never goes, and neither do the user's own files.
 
 Entries (entries.py, bug_ids.py, merging.py, notes.py)
     An *entry* groups the runs with one failure. A failed run is listed under each of its alarms, under its crash, under its

@@ -577,9 +577,8 @@ class Campaign:
                 self._doubt_new_build()
         with suppress(NotWritten):
             last = self.log.select(Started)[-1]
-            self.log.append(
-                replace(last, state=state, doubt=f"it has ended early: {why}" if why else last.doubt)
-            )
+            doubt = f"it has ended early: {why}" if why else last.doubt
+            self.log.append(replace(last, state=state, doubt=doubt, deleted=self.disk.describe_deleted()))
         summary = self._report()
         self.disk.end()
         return summary

@@ -41,7 +41,7 @@ JOBS_MAX = 1_000_000
 CONFIGURATIONS_MAX = 20_000
 
 DISK = "1GB"
-"""The default budget of the folder `runs`. GitHub keeps 10 GB of caches for a repository, and each night saves one."""
+"""The default budget of a campaign's folder. GitHub keeps 10 GB of caches for a repository, and each night saves one."""
 
 NOTIFY = ("always", "change", "failure")
 """When to post the summary: after every campaign, only if its results have changed, or only if it does not pass."""
@@ -245,7 +245,7 @@ class File(_Part, kw_only=True):
     """The shell command that builds the database. It runs in the folder of the file."""
     budget: str | int | float | None = None
     disk: str | int | float = DISK
-    """The disk space that the folder `runs` may take."""
+    """The disk space that the campaign's folder may take."""
     shrink: str | bool | None = None
     """The time limit for shrinking one failure."""
     workers: Annotated[int, Meta(ge=1)] | None = None

@@ -1,15 +1,18 @@
-"""Keeps the folder `runs` within the disk budget of a running campaign. retention.py chooses what goes."""
+"""Keeps the folder of a running campaign within its disk budget. retention.py chooses what goes."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
 
+from rich.filesize import decimal as file_size
+
 from sunder.harness.campaign import retention, run_tree
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.log import Log
 from sunder.harness.campaign.render.page import dead_links
 from sunder.harness.common import screen
+from sunder.harness.common.paths import shorten_path
 
 SLACK_SHARE = 0.1
 """This much of the budget stays free for surprises. A cleaning frees as much again, so that the next is not due at once."""
@@ -29,6 +32,7 @@ class DiskBudget:
         self._written_bytes = self._job_bytes = 0
         """What tasks have written since, and what one more may write."""
         self._busy, self._is_full = set[Path](), False
+        self._deleted = dict[retention.Item, int]()
 
     def begin(self) -> None:
         """Makes room for a campaign."""
@@ -52,19 +56,28 @@ class DiskBudget:
         self._clean(allowed - self._slack_bytes)
         return True
 
+    def describe_deleted(self) -> str:
+        """Says what this command has deleted so far, or returns ""."""
+        return retention.describe_deleted(self._deleted) if self._deleted else ""
+
     def end(self) -> None:
         """Compacts the log, cleans once more, and says so if the budget cannot be kept."""
         self._busy.clear()
         retention.compact(retention.OpenCampaign(self._log, self._plan.notes))
         self._clean(self._limit_bytes)
         if self._is_full:
-            said = retention.explain_excess(Path(self._plan.runs), self._used_bytes, self._limit_bytes)
+            said = retention.explain_excess(self._plan.folder, self._used_bytes, self._limit_bytes)
             screen.note(f"{said}: raise the campaign's `disk`, close fixed bugs, or try `sunder prune`")
 
     def _clean(self, target_bytes: int) -> None:
         own = retention.OpenCampaign(self._log, self._plan.notes, self._busy)
-        self._used_bytes = retention.clean(
-            Path(self._plan.runs), budget_bytes=target_bytes, own=own
-        ).used_bytes
+        cleaned = retention.clean_own(own, Path(self._plan.runs), target_bytes)
+        if cleaned.deleted:
+            place, limit = shorten_path(self._plan.folder), file_size(self._limit_bytes)
+            screen.note(
+                f"to keep {place} within {limit}, deleted {retention.describe_deleted(cleaned.deleted)}"
+            )
+        self._deleted |= cleaned.deleted
+        self._used_bytes = cleaned.used_bytes
         self._written_bytes, self._files_bytes = 0, run_tree.measure_files(self._plan.folder)
         self._is_full = self._used_bytes > target_bytes

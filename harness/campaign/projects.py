@@ -112,7 +112,7 @@ def _read_content(project: ProjectFile, section: str) -> dict[str, Any]:
             return {"seeds": NIGHTLY_SEEDS, **nightly}
         return nightly | {"budget": unaimed.BUDGET} if nightly.get("budget") is None else nightly
     usual = {"name": f"{project.name}-pull-request", "budget": PULL_REQUEST_BUDGET}
-    usual["disk"] = project.content.nightly.get("disk", config.DISK)  # both share the folder `runs`
+    usual["disk"] = project.content.nightly.get("disk", config.DISK)
     content: dict[str, Any] = usual | project.content.pull_request
     defaults = content.get("defaults")
     is_aimed = isinstance(defaults, dict) and any(key in defaults for key in ("faults", "rounds", "workload"))

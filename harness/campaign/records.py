@@ -77,6 +77,8 @@ class Started(Record, frozen=True, kw_only=True):
     state: State = "ended"
     doubt: str = ""
     """Why the campaign cannot be green, whatever its jobs show."""
+    deleted: str = ""
+    """What the command has deleted to keep its disk budget, in words."""
     notes_file: str = ""
     """Relative to the campaign's folder."""
     self_test: SelfTestPlan | None = None

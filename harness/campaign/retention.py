@@ -8,7 +8,7 @@ Runs go in the order of their `Worth`, and then the oldest first. These never go
 - whatever sunder has not named or cannot read, and whatever is behind a link
 - a run that the user has moved, has linked to, or has put a file into (run_tree.py)
 
-A campaign deletes only within the folders of campaigns. Other runs count for its budget, but only `prune` deletes them.
+A campaign measures and deletes only its own runs and pages. Only `prune` looks at the whole folder.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from sunder.harness.judging.failure import list_failures
 from sunder.harness.reproduce.other_failures import list_attempts
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import discard_folder
+from sunder.history.plural import count
 
 JOB_DEPTH = 3
 """A job's folder is this far below `runs`: the campaign, the title, the run."""
@@ -56,6 +57,14 @@ class Worth(IntEnum):
     """Any other failed job, or an older page. Only a budget deletes these."""
 
 
+WORDS = {
+    Worth.NOTHING: ("half-deleted run", "half-deleted runs"),
+    Worth.PASSED: ("run without a failure", "runs without a failure"),
+    Worth.CLOSED: ("run of a closed or planted failure", "runs of closed or planted failures"),
+    Worth.SPARE: ("further run of an open failure", "further runs of open failures"),
+}
+
+
 class Item(NamedTuple):
     """A run folder or a page that may be deleted."""
 
@@ -66,12 +75,16 @@ class Item(NamedTuple):
     kind: object = None
     """`keep` counts the runs of each kind."""
 
+    @property
+    def is_page(self) -> bool:
+        return self.path.suffix == ".html"
+
 
 @dataclass
 class Cleaned:
     used_bytes: int
     """The disk space that runs and campaigns take afterwards."""
-    deleted: dict[Path, int] = field(default_factory=dict[Path, int])
+    deleted: dict[Item, int] = field(default_factory=dict[Item, int])
     """The disk space of each run folder and page that has gone."""
     failed: dict[Path, str] = field(default_factory=dict[Path, str])
     """What could not be deleted, with the reason."""
@@ -89,45 +102,62 @@ class OpenCampaign(NamedTuple):
 
 
 def clean(
-    root: Path,
-    *,
-    keep: int | None = None,
-    budget_bytes: int | None = None,
-    is_dry: bool = False,
-    own: OpenCampaign | None = None,
+    root: Path, *, keep: int | None = None, budget_bytes: int | None = None, is_dry: bool = False
 ) -> Cleaned:
     """Deletes all but the `keep` newest passing or closed runs of each kind, and then more until the budget is kept.
 
-    `own` is the campaign that calls this. Without one, the logs of all campaigns are compacted too.
+    Also compacts the logs of all campaigns.
     """
-    root, here = root.resolve(), own and own.log.folder.resolve()
-    roots = [root, here] if here and here.parent != root else [root]  # the user may have made it a link
-    tree = run_tree.read_tree(roots, JOB_DEPTH if own else None)
-    sizes = {each: run_tree.measure(each) for each in (*tree.runs, *tree.remains)}
-    around = {root, *(each.parent for each in sizes)}
-    rest = sum(run_tree.measure_files(each) for each in tree.campaigns if each != root.parent)
-    cleaned = Cleaned(sum(sizes.values()) + rest + run_tree.count_bytes(around.difference(tree.campaigns)))
-    if own and budget_bytes is not None and cleaned.used_bytes <= budget_bytes:
-        return cleaned
+    tree = run_tree.read_tree([root := root.resolve()], None)
+    sizes, cleaned = _measure(root, tree)
     with ExitStack() as stack:
-        campaigns = {f: own if f == here else _open(f, stack, cleaned) for f in tree.campaigns}
-        opened = {folder: each for folder, each in campaigns.items() if each}
-        if not (own or is_dry):
+        opened = {folder: each for folder in tree.campaigns if (each := _open(folder, stack, cleaned))}
+        if not is_dry:
             cleaned.used_bytes -= sum(map(compact, opened.values()))
         items = [item for f, each in opened.items() for item in _list_items(f, each, tree.runs, root)]
-        by_hand = () if own else (each for each in tree.runs if each.parent.parent not in campaigns)
+        by_hand = (each for each in tree.runs if each.parent.parent not in tree.campaigns)
         items += filter(None, (_judge_unlogged(each, is_job=False) for each in by_hand))
-        items = [each for each in items if each.path not in tree.linked]
-        remains = [Item(Worth.NOTHING, each.name, each) for each in tree.remains]
-        surplus = {*remains, *_find_surplus(items, keep)}
-        for item in sorted((*remains, *items), key=lambda each: (each not in surplus, *each[:3])):
-            if item in surplus or (budget_bytes is not None and cleaned.used_bytes > budget_bytes):
-                _delete(item, sizes.get(item.path) or run_tree.measure(item.path), cleaned, is_dry=is_dry)
+        for item in _choose(items, tree, cleaned, keep, budget_bytes):
+            _delete(item, sizes.get(item.path) or run_tree.measure(item.path), cleaned, is_dry=is_dry)
         for each in opened.values():
             each.log.find_gone_runs()
-        for folder in () if is_dry else {*opened, *{*tree.with_pages}.difference(campaigns)}:
+        for folder in () if is_dry else {*opened, *{*tree.with_pages}.difference(tree.campaigns)}:
             dead_links.mend_pages(folder)
     return cleaned
+
+
+def clean_own(campaign: OpenCampaign, root: Path, budget_bytes: int) -> Cleaned:
+    """Deletes runs and pages of a campaign until its folder is within the budget. Links below `root` keep their runs."""
+    root, here = root.resolve(), campaign.log.folder.resolve()
+    roots = [root] if here.parent == root else [root, here]  # the user may have made it a link
+    tree = run_tree.read_tree(roots, JOB_DEPTH).select(here)
+    sizes, cleaned = _measure(here, tree)
+    if cleaned.used_bytes > budget_bytes:
+        for item in _choose(_list_items(here, campaign, tree.runs, here), tree, cleaned, None, budget_bytes):
+            _delete(item, sizes.get(item.path) or run_tree.measure(item.path), cleaned, is_dry=False)
+        campaign.log.find_gone_runs()
+        dead_links.mend_pages(here)
+    return cleaned
+
+
+def _measure(root: Path, tree: run_tree.Tree) -> tuple[dict[Path, int], Cleaned]:
+    """Returns the size of each run, and the state before anything is deleted."""
+    sizes = {each: run_tree.measure(each) for each in (*tree.runs, *tree.remains)}
+    around = {root, *(each.parent for each in sizes)}.difference(tree.campaigns)
+    files = sum(run_tree.measure_files(each) for each in tree.campaigns if each != root.parent)
+    return sizes, Cleaned(sum(sizes.values()) + files + run_tree.count_bytes(around))
+
+
+def _choose(
+    items: Iterable[Item], tree: run_tree.Tree, cleaned: Cleaned, keep: int | None, budget_bytes: int | None
+) -> Iterator[Item]:
+    """Yields what must go, the least valuable first. The caller deletes each item before it asks for the next."""
+    items = [each for each in items if each.path not in tree.linked]
+    remains = [Item(Worth.NOTHING, each.name, each) for each in tree.remains]
+    surplus = {*remains, *_find_surplus(items, keep)}
+    for item in sorted((*remains, *items), key=lambda each: (each not in surplus, *each[:3])):
+        if item in surplus or (budget_bytes is not None and cleaned.used_bytes > budget_bytes):
+            yield item
 
 
 def compact(campaign: OpenCampaign) -> int:
@@ -137,6 +167,13 @@ def compact(campaign: OpenCampaign) -> int:
         evidence.save_copies(opened, evidence.list_all_entries(opened.records, campaign.notes))
         opened.compact(lambda records: compaction.count_kept(records, campaign.notes))
     return before - run_tree.measure_files(opened.folder)
+
+
+def describe_deleted(deleted: Mapping[Item, int]) -> str:
+    """Returns words such as `3 runs without a failure, 1 page (4.2 MB)`."""
+    kinds = Counter(("page", "pages") if each.is_page else WORDS[each.worth] for each in deleted)
+    said = ", ".join(count(number, *words) for words, number in kinds.items())
+    return f"{said} ({file_size(sum(deleted.values()))})"
 
 
 def explain_excess(root: Path, used_bytes: int, budget_bytes: int) -> str:
@@ -253,7 +290,7 @@ def _delete(item: Item, size: int, cleaned: Cleaned, *, is_dry: bool) -> None:
                     discard_folder(path)
         elif not is_dry:
             path.unlink()
-        cleaned.deleted[path] = size
+        cleaned.deleted[item] = size
     except FileNotFoundError:  # another command was faster
         pass
     except OSError as problem:

@@ -35,6 +35,13 @@ class Tree:
     linked: set[Path] = field(default_factory=set[Path])
     """The paths that the user's links lead to, or into."""
 
+    def select(self, campaign: Path) -> Tree:
+        """Returns the part that belongs to one campaign, with all links."""
+        runs, remains = (
+            [p for p in each if p.parent.parent == campaign] for each in (self.runs, self.remains)
+        )
+        return Tree(runs, remains, [campaign], linked=self.linked)
+
 
 def read_tree(roots: Iterable[Path], depth_max: int | None) -> Tree:
     tree, marked = Tree(), set[Path]()

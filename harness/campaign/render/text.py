@@ -172,6 +172,7 @@ def rest(s: Summary) -> str:
         "workloads left out": s.started.omitted,
         "avoided to get past a failure": [f"{name} ({count(jobs, 'job')})" for name, jobs in avoided],
         "waived": s.started.waived,
+        "deleted to keep the disk budget": [*filter(None, [s.started.deleted])],
         "also open": [] if s.red else [*map(shorten, s.gaps[1:])],  # most gaps only follow from a failure
     }
     parts += [f"{words}: {join_items(own, NAMED_MAX)}" for words, own in lists.items() if own]

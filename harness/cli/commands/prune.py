@@ -42,13 +42,13 @@ def prune(runs: Path, keep: int, disk: str | None, removes: bool) -> int:
         raise UsageError(f"there is no directory {runs}: give the directory that contains your runs")
     budget_bytes = None if disk is None else config.disk_bytes_of("--disk", disk)
     cleaned = retention.clean(runs, keep=keep, budget_bytes=budget_bytes, is_dry=not removes)
-    for path, size in cleaned.deleted.items():
-        screen.out(f"{'deleted' if removes else 'would delete'} {shorten_path(path)}  {file_size(size)}")
+    for item, size in cleaned.deleted.items():
+        screen.out(f"{'deleted' if removes else 'would delete'} {shorten_path(item.path)}  {file_size(size)}")
     for sentence in cleaned.skipped:
         screen.note(sentence)
     for path, reason in cleaned.failed.items():
         screen.note(f"skipped {shorten_path(path)}: it could not be deleted: {reason}")
-    pages = sum(each.suffix == ".html" for each in cleaned.deleted)
+    pages = sum(each.is_page for each in cleaned.deleted)
     text = plural.count(len(cleaned.deleted) - pages, "run folder")
     text += f" and {plural.count(pages, 'page')}" if pages else ""
     text += f", {file_size(sum(cleaned.deleted.values()))}"

@@ -67,7 +67,7 @@ def add_night(*jobs: list[Failure], base: str = "") -> list[Path]:
 
 
 def prune_all() -> list[Path]:
-    return [each.relative_to(Path.cwd()) for each in retention.clean(RUNS, budget_bytes=0).deleted]
+    return [each.path.relative_to(Path.cwd()) for each in retention.clean(RUNS, budget_bytes=0).deleted]
 
 
 def test_passing_runs_go_first_then_closed_ones_and_never_the_last_evidence() -> None:
@@ -262,8 +262,29 @@ def test_a_campaign_keeps_its_budget_after_each_job_and_leaves_other_runs_alone(
             )
             budget.watch([str(shrunk), str(folder)])
             assert add_job(opened, number, *[LOST][: number % 2]) == folder
-            assert measure(RUNS) <= 1_500_000
+            assert measure(FOLDER) <= 1_500_000
     assert all(each.is_dir() for each in (mine, shrunk, running))
+
+
+@pytest.mark.parametrize("runs", [RUNS, FOLDER], ids=["beside", "inside"])
+def test_a_campaign_neither_counts_nor_deletes_the_runs_of_another(runs: Path) -> None:
+    theirs = [*add_night([LOST], [LOST], []), *add_night([]), FOLDER / "campaign-1.html"]
+    plan = config.plan({"seeds": 1, "disk": "200KB"}, name="quick", source="quick.yaml", runs=str(runs))
+    mine = many_runs.one(plan.folder, 1)
+    with log.open_log(plan.folder) as opened:
+        (budget := DiskBudget(plan, opened)).begin()
+    assert all(each.exists() for each in (*theirs, mine))
+    assert budget.describe_deleted() == ""
+
+
+def test_a_campaign_says_what_it_has_deleted(capsys: pytest.CaptureFixture[str]) -> None:
+    add_night([LOST], [LOST], [], [])
+    add_night([LOST])
+    with log.open_log(FOLDER) as opened:
+        (budget := DiskBudget(make_plan("10KB"), opened)).begin()
+    said = "2 runs without a failure, 1 page, 2 further runs of open failures ("
+    assert budget.describe_deleted().startswith(said)
+    assert f"to keep runs/nightly within 10.0 kB, deleted {said}" in " ".join(capsys.readouterr().err.split())
 
 
 def test_a_campaign_makes_room_for_its_first_jobs() -> None:
@@ -272,7 +293,7 @@ def test_a_campaign_makes_room_for_its_first_jobs() -> None:
         (budget := DiskBudget(make_plan("2MB"), opened)).begin()
         assert runs[0].is_dir()
         assert budget.watch(str(FOLDER / f"cart/{each}") for each in range(8))
-    assert measure(RUNS) + 8 * measure(runs[-1]) <= 2_000_000
+    assert measure(FOLDER) + 8 * measure(runs[-1]) <= 2_000_000
 
 
 @pytest.mark.parametrize("size", ["500", "much", "-1GB", ""])
