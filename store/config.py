@@ -42,6 +42,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """All settings of a node. Names end in their unit: `_ms` is milliseconds, `_bytes` is bytes."""
 
     node: str
+    """The name of this node."""
     peers: dict[str, str]
     """All known nodes, including this one. Maps each name to the address where the node listens for peers, as
     `host:port`. The simulator ignores the addresses."""
@@ -51,41 +52,59 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     join: bool = False
     """Whether this node waits until `/admin/join` adds it to the ring of the other `peers`."""
     host: str = "0.0.0.0"
+    """The address on which both ports listen."""
     http_port: Port = 8000
+    """The port for clients and operators; 0 means any free port."""
     peer_port: Port = 8001
+    """The port for other nodes; 0 means any free port."""
     directory: str = "/var/lib/sunder"
+    """The directory with the node's log."""
 
     token_ranges: Annotated[Count, Knob(8, 64)] = 32
     """The number of equal token ranges into which the key hashes are divided. It can't be changed later. DeCandia et
     al. 2007 call it Q (section 6.2, strategy 3)."""
     n: Count = 3
+    """The number of primary replicas of each key."""
     r: Count = 2
+    """How many nodes must answer a read."""
     w: Count = 2
+    """How many primary replicas must have a write, or a hint for it, before it is acknowledged."""
     pr: Natural = 0
     """How many of the R answers must come from primary replicas."""
     pw: Natural = 0
+    """How many of the W copies must be on primary replicas, and not in hints."""
     mode: Mode = "siblings"
     """`siblings` keeps all concurrent values. `lww` keeps only the value with the latest timestamp."""
     buckets: dict[str, Bucket] = {}
-    """Buckets with their own settings, by name."""
+    """Buckets with their own settings, by name. Each may set `mode`, `r`, `w`, `pr`, `pw`, `read_repair` and
+    `ttl_seconds`."""
 
     sloppy: bool = True
+    """Whether fallback nodes stand in for primary replicas that are down. Otherwise, quorums are strict, and there
+    are no hints."""
     hinted_handoff: bool = True
+    """Whether nodes keep writes for primary replicas that are down, and deliver them later. Without it, quorums are
+    strict, whatever `sloppy` says."""
     read_repair: ReadRepair = "blocking"
+    """When a read repairs stale replicas: before it answers (`blocking`), afterwards (`async`), or never (`off`)."""
 
     request_timeout_ms: Annotated[Count, Knob(500, 1_500)] = 1_000
     """How long a request waits for its quorum. After this time, the client gets a 503."""
     replica_timeout_ms: Annotated[Count, Knob(60, 500)] = 250
     """How long the coordinator waits for a replica before it tries fallback nodes."""
     gossip_interval_ms: Annotated[Count, Knob(250, 1_000)] = 1_000
+    """Interval at which the node exchanges heartbeats with a random peer."""
     suspect_after_ms: Annotated[Count, Knob(1_500, 6_000)] = 2_500
     """How long a peer may be silent before it is considered down. A peer that is down stays a member of the ring."""
     hint_retry_ms: Annotated[Count, Knob(50, 2_000)] = 500
+    """The pause after a failed delivery of hints. It doubles with each further failure."""
     hint_retry_max_ms: Annotated[Count, Knob(500, 4_000)] = 4_000
+    """The longest pause between two attempts to deliver hints."""
     hints_per_second: Annotated[Count, Knob(100, 2_000)] = 2_000
+    """Maximum rate at which the node delivers hints to one peer."""
 
     horizon_mark_ms: Annotated[Count, Knob(500, 10_000)] = 10_000
-    """The interval at which the node saves its consistency horizon (store/horizon.py)."""
+    """Interval at which the node saves its consistency horizon."""
     ttl_seconds: Natural = 0
     """Default time to live of a value; 0 means no expiry."""
     reap_after_ms: Natural = 3_600_000
@@ -99,16 +118,22 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     """Whether this node starts comparisons with other primary replicas. It always answers comparisons that other nodes
     start."""
     anti_entropy_interval_ms: Count = 5_000
+    """Interval between comparisons with each other primary replica."""
     anti_entropy_bytes_per_second: Annotated[Count, Knob(4 << 10, 16 << 20)] = 16 << 20
+    """Maximum network bandwidth for comparisons and their repairs."""
     anti_entropy_rebuild_ms: Count = 3_600_000
     """Interval between full reads of the disk, which find and repair corrupted records."""
     hash_version: Count = HASH_VERSION
     """Version of the hashes in Merkle trees. Nodes with different versions do not compare their trees."""
 
     clock_entries_max: Annotated[Count, Knob(2, 10)] = 10
+    """A longer vector clock drops its oldest entries, except those of current values."""
     siblings_warn: Count = 25
+    """A write that leaves this many other siblings gets a warning in the node's log."""
     siblings_max: Annotated[Count, Knob(10, 100)] = 100
+    """Maximum number of a key's siblings. A write that would add more gets a 409."""
     value_bytes_max: Count = 1 << 20
+    """Maximum size of a value. A larger one gets a 413."""
     siblings_bytes_max: Count = 4 << 20
     """Maximum total size of a key's siblings. Concurrent writes through several nodes can exceed this limit."""
     http_connections_max: Count = 4_096
@@ -118,7 +143,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     log_segment_bytes: Annotated[Count, Knob(1 << 10, 64 << 10)] = 16 << 20
     """Size at which a log segment is closed and a new one begins."""
     log_idle_ms: Annotated[Count, Knob(10, 10_000)] = 1_000
-    """How long the log must be idle before it marks its latest records as complete (store/log.py)."""
+    """How long the log must be idle before it marks its latest records as complete."""
     log_merge_bytes_per_second: Annotated[Count, Knob(32 << 10, 512 << 10)] = 8 << 20
     """Maximum disk bandwidth for merging log segments and checking the disk."""
     client_token: str = ""

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import ast
+import inspect
 import re
 import sys
 from collections.abc import Callable
+from itertools import pairwise
 from pathlib import Path
 from typing import get_args
 
 import click
 import fault_table
+import msgspec
 import results_schema as schema
 from markdown_table import table
 
@@ -26,6 +30,7 @@ from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.results.report.glossary import TERMS
 from sunder.nemeses.fault import Custom, Disruption, tag_of
 from sunder.nemeses.harm import ANY_HARM, TO_NODES, Harm
+from sunder.store.config import Config
 
 PAGES = (
     "reference/commands.md",
@@ -35,6 +40,7 @@ PAGES = (
     "reference/rare-branches.md",
     "reference/presets.md",
     "reference/glossary.md",
+    "reference/store.md",
     "decisions/README.md",
 )
 _MARKED = re.compile(r"(<!-- (?P<what>[a-z_]+)(?: of (?P<name>[a-z-]+))? -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -62,6 +68,34 @@ def settings(system: str) -> str:
         (f"`{o.key}`", o.metavar or "true|false", o.help) for o in list_options(DATABASES[system]).values()
     ]
     return table(("option", "value", "meaning"), [row for row in rows if row[2]])
+
+
+def store_settings() -> str:
+    """Returns a Markdown table of all settings of a node of the built-in store. Each field needs a docstring."""
+    meanings = _read_field_docstrings(Config)
+    rows = (
+        (f"`{field.name}`", _describe_default(field), meanings[field.name])
+        for field in msgspec.structs.fields(Config)
+    )
+    return table(("setting", "default", "meaning"), rows)
+
+
+def _read_field_docstrings(struct: type) -> dict[str, str]:
+    """Returns the docstring below each field. Python keeps them only in the source."""
+    (definition,) = ast.parse(inspect.getsource(struct)).body
+    docstrings: dict[str, str] = {}
+    for statements in pairwise(definition.body):
+        match statements:
+            case ast.AnnAssign(target=ast.Name(name)), ast.Expr(ast.Constant(str(text))):
+                docstrings[name] = text
+    return docstrings
+
+
+def _describe_default(field: msgspec.structs.FieldInfo) -> str:
+    if field.required:
+        return "required"
+    default = field.default_factory() if field.default is msgspec.NODEFAULT else field.default
+    return f"`{msgspec.json.encode(default).decode()}`"
 
 
 def planted_bugs() -> str:
@@ -141,6 +175,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "excuses": excuses,
     "harms": harms,
     "constants": constants,
+    "store_settings": store_settings,
     "decisions": decisions,
     "glossary": lambda: table(("term", "meaning"), list(TERMS.items())),
 }
