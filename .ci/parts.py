@@ -213,7 +213,7 @@ MEASURE = (
     ),
     Part(
         "score",
-        "the planted and the published bugs that sunder finds; rewrites the scores in README.md and docs/",
+        "the planted and the published bugs that sunder finds; rewrites the scores in docs/",
         needs="drivers engine",
         minutes_max=480,
         commands=(

@@ -1,4 +1,4 @@
-# The campaign that tests sunder every night: `sunder campaign examples/campaigns/nightly.yaml` (docs/reference/campaigns.md).
+# A long campaign on the built-in databases: `sunder campaign examples/campaigns/nightly.yaml` (docs/reference/campaigns.md).
 # It takes one to two hours on two cores. With more cores, increase the number of new seeds.
 
 name: nightly

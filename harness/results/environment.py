@@ -149,7 +149,7 @@ def versions() -> dict[str, str]:
 def revision() -> str | None:
     """Returns the revision of sunder's checkout.
 
-    Outside a checkout, returns the version of the installed package, such as `0.1.0`, if there is one.
+    Outside a checkout, returns the version of the installed package, such as `0.2.0`, if there is one.
     """
     if (own_code.TOP / REVISION).is_file():
         return (own_code.TOP / REVISION).read_text() or None

@@ -13,7 +13,7 @@ The instruments:
     held-out    Likewise, with the mistakes in dynamo/, on which the search was not tuned.
     as-yours    Its real server, described by a sunder.yaml, has a bug that needs an old key or a long absence.
     etcd        Old releases with published bugs. Without subjects and other options than --base, this rewrites the
-                score in README.md and docs/reference/score.md.
+                score in docs/reference/score.md.
     zookeeper   Likewise, with one bug for each campaign. It needs Maven.
     aimed       Runs the written schedules of the mistakes and of ZooKeeper, which prove that these can be found.
 
@@ -99,9 +99,7 @@ def main() -> None:
         print(side.name, describe(campaign), flush=True)
         results[side].append(campaign)
     is_score = subjects == [*etcd.SUBJECTS] and not options.head
-    print(
-        "", *(etcd.report(results, writes_pages=True) if is_score else instrument.report(results)), sep="\n"
-    )
+    print("", *(etcd.report(results, writes_page=True) if is_score else instrument.report(results)), sep="\n")
 
 
 if __name__ == "__main__":

@@ -39,7 +39,7 @@ TUTORIAL = ROOT / "docs/start/tutorial.md"
 NOT_HERE = {
     "tests": "runs tests of the project, this one among them",
     "hours": "takes half an hour or more",
-    "system": "runs another system in containers for a minute or more: .ci/night does it",
+    "system": "runs a system in containers for a minute or more: .ci/night does it",
     "machine": "changes the machine: images, packages, services, what other users have left",
     "hosts": "needs other machines: test_ssh_world.py and test_cluster.py have some",
     "given": "reads a file that the reader has and we have not",
@@ -140,14 +140,12 @@ def pages() -> list[Path]:
 @pytest.mark.slow
 def test_the_examples_of_the_readme_work_and_the_red_one_loses_a_write(tmp_path: Path) -> None:
     assert re.search(r"lost writes: [1-9]", play(ROOT / "README.md", tmp_path, **SHORT))
+
+
+@pytest.mark.slow
+def test_the_example_of_the_python_api_prints_what_it_says(tmp_path: Path) -> None:
+    play(ROOT / "docs/reference/api.md", tmp_path)
     assert python("cart.py", at=tmp_path).stdout == "valid 0\n"
-
-
-def test_the_readme_repeats_the_score_of_the_planted_bugs() -> None:
-    score = re.search(
-        r"\d+ of \d+ planted bugs", (ROOT / "docs/reference/planted-bugs.md").read_text("utf-8")
-    )
-    assert score and score[0] in (ROOT / "README.md").read_text("utf-8")
 
 
 def test_a_reader_has_few_terms_to_learn() -> None:

@@ -92,7 +92,9 @@ def test_every_documented_option_exists() -> None:
         (page.name, option)
         for page in pages
         for line in page.read_text().splitlines()
-        if not line.lstrip().startswith(("pip ", "docker ", "apt-get ", "kubectl ", "git ", "cargo "))
+        if not line.lstrip().startswith(
+            ("sudo ", "pip ", "docker ", "apt-get ", "kubectl ", "git ", "cargo ")
+        )
         and not re.search(r"\$(ADDRESS|NUMBER|FIRST)", line)  # a command of the user's database
         for option in re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", line)
     }

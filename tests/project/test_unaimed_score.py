@@ -4,17 +4,16 @@ import shutil
 from collections import Counter
 from pathlib import Path
 
-from yields.etcd import Run, write_pages
+from yields.etcd import Run, write_page
 
 TOP = Path(__file__).parents[2]
 
 
-def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_others_lack(
+def test_the_page_counts_the_campaigns_that_found_each_bug_and_says_what_the_others_lack(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "docs/reference").mkdir(parents=True)
-    for name in ("README.md", "docs/reference/score.md"):
-        shutil.copy(TOP / name, tmp_path / name)
+    shutil.copy(TOP / "docs/reference/score.md", tmp_path / "docs/reference")
     runs = [
         Run(release="etcd-3.5.2", verdict="invalid", campaign=number, signs=frozenset(signs.split()))
         for number, signs in (
@@ -24,9 +23,9 @@ def test_the_pages_count_the_campaigns_that_found_each_bug_and_say_what_the_othe
             (2, "member-behind failpoint"),
         )
     ]
-    write_pages(runs, {"etcd-3.5.2": Counter(campaigns=5, minutes=50, fault=4000)}, tmp_path)
-    readme, page = ((tmp_path / name).read_text() for name in ("README.md", "docs/reference/score.md"))
-    assert "found 1 of the 13 bugs" in readme
+    write_page(runs, {"etcd-3.5.2": Counter(campaigns=5, minutes=50, fault=4000)}, tmp_path)
+    page = (tmp_path / "docs/reference/score.md").read_text()
+    assert "found 1 of the 13 bugs" in page
     assert "| a member skips a write | 1 of 5 on 3.5.2 |" in page
     assert (
         "| a single node loses a write | no crash came at the right moment, so it needs more runs |" in page

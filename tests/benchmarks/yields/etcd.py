@@ -1,4 +1,4 @@
-"""Old releases of etcd with published bugs, and the score in README.md and docs/reference/score.md.
+"""Old releases of etcd with published bugs, and the score in docs/reference/score.md.
 
 The campaigns know nothing of the table below. It only says afterwards which bug a red run has shown.
 """
@@ -187,24 +187,17 @@ def describe_rest(runs: Sequence[Run], totals: Mapping[str, Counter[str]]) -> st
     return "\n".join(lines)
 
 
-def write_pages(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Path) -> None:
+def write_page(runs: Sequence[Run], totals: Mapping[str, Counter[str]], top: Path) -> None:
     found = sum(bool(find_campaigns(bug, runs)) for bug in BUGS)
     score = f"Five short campaigns on each of three releases found {found} of the {len(BUGS)} bugs"
     score += " in the track record of etcd's own robustness tests."
-    for name, text in (
-        ("README.md", score),
-        (
-            "docs/reference/score.md",
-            f"{score}\n\n{describe_found(runs, totals)}\n\n{describe_rest(runs, totals)}",
-        ),
-    ):
-        before, _, rest = (top / name).read_text("utf-8").partition("<!-- unaimed -->\n")
-        (top / name).write_text(
-            f"{before}<!-- unaimed -->\n{text}\n{rest[rest.index('<!-- end -->') :]}", "utf-8"
-        )
+    text = f"{score}\n\n{describe_found(runs, totals)}\n\n{describe_rest(runs, totals)}"
+    page = top / "docs/reference/score.md"
+    before, _, rest = page.read_text("utf-8").partition("<!-- unaimed -->\n")
+    page.write_text(f"{before}<!-- unaimed -->\n{text}\n{rest[rest.index('<!-- end -->') :]}", "utf-8")
 
 
-def report(results: Results, *, writes_pages: bool = False) -> Iterator[str]:
+def report(results: Results, *, writes_page: bool = False) -> Iterator[str]:
     """Yields the red runs and the score of each side, and compares their finds. A find is one bug in one campaign."""
     finds = dict[str, tuple[int, float]]()
     for side, campaigns in results.items():
@@ -216,6 +209,6 @@ def report(results: Results, *, writes_pages: bool = False) -> Iterator[str]:
         yield f"\n{describe_found(runs, totals)}\n\n{describe_rest(runs, totals)}\n"
         seconds = sum(each.cpu_seconds for each in campaigns if each.subject != CONTROL)
         finds[side.name] = sum(find_campaigns(bug, runs).total() for bug in BUGS), seconds
-        if writes_pages and side.name == "head":
-            write_pages(runs, totals, TOP)
+        if writes_page and side.name == "head":
+            write_page(runs, totals, TOP)
     yield from describe_finds(finds)
