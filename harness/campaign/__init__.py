@@ -1,7 +1,7 @@
 """Campaigns: many runs, their failures sorted into entries, and one verdict. This page is the whole policy.
 
 The loop (campaign.py)
-    First, repeat the open failures that were seen on other builds. Then search: run jobs, each a run with its own seed.
+    First, decide about the open failures of other builds. Then search: run jobs, each a run with its own seed.
     Then shrink the new failures, and trace them to the commits that caused them. If time is left, search again.
     The search reserves time for shrinking and tracing only while they have work, and a first campaign spends little on
     tracing (budget.py). A resumed campaign first continues its unfinished shrinking and tracing.
@@ -42,9 +42,10 @@ Entries (entries.py, bug_ids.py, merging.py, notes.py)
     A mute covers only what its author saw: the symptoms, the log lines, the faults, the options and the failure rate.
     A run with a new log line is a *variant*, with an entry of its own.
 
-Open failures
-    A failure is open until `sunder fixed` or the user closes it. The build that has shown it stays invalid. On another
-    build, its run is repeated. If that passes, the failure does not fail the campaign, but the headline still counts it.
+Open failures (open_failures.py)
+    A failure is open until its fix is proved, or the user closes it. The build that has shown it stays invalid. On another
+    build, its run is repeated. If that passes, the campaign compares both builds as `sunder fixed` does, and closes the
+    entry after the answer FIXED. Until then, no campaign is valid.
 
 The verdict (triage.py), a pure function of the log and the notes
     invalid         The build has an entry that is neither muted nor known. For a pull request, the base must not have it.
@@ -53,7 +54,7 @@ The verdict (triage.py), a pure function of the log and the notes
                     - A workload has no valid job, or a family of faults has had no effect.
                     - A job is unknown for a reason that chance does not explain, or that the base of a pull request lacks.
                     - More than a fifth of the jobs are unknown by chance, or more than half have tested too little.
-                    - The run of an open failure has not passed since the failure was seen.
+                    - An open failure is not proved fixed.
                     - A pull request has a failure, and its base may have it too.
                     - The command has not ended, or the build has changed while it ran.
     valid           None of these.

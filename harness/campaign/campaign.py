@@ -34,8 +34,10 @@ from sunder.harness.campaign.disk_budget import DiskBudget
 from sunder.harness.campaign.entries import Entry, Run, list_entries, list_reports, select
 from sunder.harness.campaign.job import Job, copy_sighting, name_run
 from sunder.harness.campaign.log import Log, NotWritten
+from sunder.harness.campaign.open_failures import OpenFailure
 from sunder.harness.campaign.planner import Planner
 from sunder.harness.campaign.records import (
+    Closed,
     Hashes,
     Outcome,
     Recheck,
@@ -202,32 +204,46 @@ class Campaign:
     # The phases
 
     def _recheck(self, end: Deadline) -> None:
-        """Repeats the runs of the open failures that this build has not shown.
-
-        Failures whose run has not passed since they were last seen come first.
-        """
+        """Repeats the runs of the open failures that this build has not shown. Then tries to prove them fixed."""
         self._rechecked |= {each.run for each in self.log.select(Recheck) if each.passes is not None}
-        unproved = (each for each in self.summary.unmerged if each.needs_recheck)
-        for entry in sorted(unproved, key=lambda each: not each.awaits_recheck):
-            then = entry.example.job.settings
-            alike = [s for s in self.plan.configurations if s.system == then.system]
-            if not alike or entry.example.folder in self._rechecked:
-                continue
-            if not (entry.awaits_recheck or self._has_folder(entry.example)):
-                continue
-            own = configuration.own_settings(min(alike, key=lambda s: s.world != then.world))
-            others = {each.failure.symptom for each in self.summary.unmerged if each.id != entry.id}
-            others.update(*(note.symptoms for note in self.plan.notes.values() if note.is_decision))
-            repeater = self._make_repeater(entry, entry.example, end)
-            key = self.summary.started.at, sorted(hashes.merge(self.identity.records).hashes.items())
-            try:
-                found = small_runs.recheck(entry, repeater, self.build, own, key, others)
-            except UsageError as problem:  # its folder is gone, damaged, or from another release
-                found = Recheck(run=entry.example.folder, passes=None, message=str(problem))
-            if found:
-                self._rechecked.add(found.run)
-                self.log.append(found)
-                self._refresh()
+        while entry := next(
+            (e for e in self._list_unproved() if e.example.folder not in self._rechecked), None
+        ):
+            if not self._examine(entry, end, OpenFailure.recheck):
+                return
+            self._rechecked.add(entry.example.folder)
+
+        def compare(checkout: Checkout) -> bool:
+            return self._examine(self._list_uncertain()[0], end, lambda each: each.compare(checkout))
+
+        self._test_commits(self._list_uncertain, compare, end)
+        if any(each.example.folder not in self._rechecked for each in self._list_unproved()):
+            self._recheck(end)  # a fix has laid open the other failures of its runs
+
+    def _examine(
+        self, entry: Entry, end: Deadline, step: Callable[[OpenFailure], Recheck | Closed | None]
+    ) -> bool:
+        """Appends what a step finds out about an open failure. Returns False if the time was too short."""
+        then = entry.example.job.settings
+        alike = (s for s in self.plan.configurations if s.system == then.system)
+        failure = OpenFailure(
+            entry,
+            self.summary,
+            self._make_repeater(entry, entry.example, end),
+            self.plan.repository,
+            self.build,
+            configuration.own_settings(min(alike, key=lambda s: s.world != then.world)),
+            self.summary.started.at,
+        )
+        try:
+            found = step(failure)
+        except UsageError as problem:  # its folder is gone, damaged, or from another release
+            doubt = "its run cannot be repeated"
+            found = Recheck(run=entry.example.folder, passes=None, message=str(problem), doubt=doubt)
+        if found:
+            self.log.append(found)
+            self._refresh()
+        return bool(found)
 
     def _search(self, turn: Turn) -> None:
         """Runs jobs.
@@ -358,9 +374,8 @@ class Campaign:
 
         Stops when there is no work or no time left, or when `step` returns False.
         """
-        if end.has_passed() or not list_work():
+        if end.has_passed() or not (self.plan.repository and list_work()):
             return
-        assert self.plan.repository is not None
         self._doubt_new_build()
         try:
             with copy_repository(self.plan.repository) as checkout:
@@ -402,6 +417,17 @@ class Campaign:
 
     def _has_folder(self, run: Run) -> bool:
         return (self.plan.folder / run.folder / run_files.SETTINGS).is_file()
+
+    def _list_unproved(self) -> list[Entry]:
+        return [each for each in self.summary.unmerged if self.summary.is_unproved(each)]
+
+    def _list_uncertain(self) -> list[Entry]:
+        """Returns the open failures whose run has not failed in this campaign, and for which builds can be compared."""
+        return [
+            each
+            for each in self._list_unproved()
+            if each.recheck and each.recheck.campaign == self.log.campaign and not each.recheck.doubt
+        ]
 
     def _list_backlog(self) -> list[tuple[Entry, small_runs.Run]]:
         if not self.plan.shrinks:
@@ -468,13 +494,14 @@ class Campaign:
         """Appends a saved attempt to the log if it shows a new failure.
 
         `build` is empty if the attempt ran on the build under test. On another build, a failure counts as new only if
-        no run in the log has shown it.
+        no run in the log has shown it, and no fix has ended it.
         """
         known = self._list_known()
         if build:
             runs = (each for each in self.log.records if isinstance(each, Outcome))
             runs = (each for each in runs if each.campaign == self.log.campaign or not self.plan.base)
             known |= {failure.symptom for each in runs for failure, _ in each.failures}
+            known = known.union(*(each.symptoms or () for each in select(self.log.records, Closed)))
         try:
             sighting = copy_sighting(attempt, job, known, self.plan.folder)
         except OSError as problem:

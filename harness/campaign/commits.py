@@ -33,8 +33,8 @@ from sunder.harness.reproduce.attempt_ids import (
 )
 from sunder.harness.reproduce.attempts import RED, Attempt, Repeater
 from sunder.harness.reproduce.confidence import CHECKPOINTS, attempts_needed
-from sunder.harness.reproduce.executor import Executor
-from sunder.harness.reproduce.series import Series, align, is_rarer, make_key
+from sunder.harness.reproduce.executor import Build, Executor
+from sunder.harness.reproduce.series import Make, Series, align, is_rarer, make_key
 from sunder.history import plural
 
 PASSES_MIN = 2
@@ -134,6 +134,30 @@ def on_commit(
     code = checkout.hash_code(commit, without) or name
     key = make_key(code, checkout.repository.build, sorted(own.items()), hash_plugins(), repeater.failure)
     return Series(name, make, repeater.run, key, tell=lambda _, attempt: repeater.tell(f"{name}, {attempt}"))
+
+
+def on_checkout(
+    repeater: Repeater,
+    own: Mapping[str, str],
+    copies: Collection[Checkout],
+    build: Build,
+    name: str = "this build",
+) -> Make:
+    """Returns the function that makes attempts on the user's files, between those on the commits in `copies`."""
+
+    def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
+        try:
+            # Another commit may have replaced an image of the same name.
+            if built := next((each for each in copies if each.has_built), None):
+                repeater.tell(f"building {name}")
+                built.repository.run_build(is_late=repeater.is_late)
+        except BuildFailed:
+            if not repeater.is_late():
+                raise
+        repeater.tell(f"repeating the failure on {name}")
+        yield from repeater.repeat(build, own, ids)
+
+    return make
 
 
 @dataclass(eq=False)

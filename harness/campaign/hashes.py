@@ -4,9 +4,10 @@ A build has parts, each with the hash of its bytes (parts.py). Many tools give o
 source (source.py). A part is *built* if it is made from that source: by the build command, or by Compose.
 
 Two builds are the same if they share their options, and no part has changed. If they share their source, their built parts
-count as unchanged. Two builds that are the same as a third one are the same too.
+count as unchanged.
 
-So a change to the docs makes no new build. A new release or a pulled image does, even at the same commit.
+So a change to the docs makes no new build. A new release or a pulled image does, even at the same commit. In doubt, builds differ:
+a campaign then cannot be resumed, and must prove its open failures fixed.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from __future__ import annotations
 import os
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from tempfile import gettempdir
@@ -24,8 +25,6 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.parts import (
     BASE_OF,
-    IMAGE_OF,
-    ON_NODES,
     Part,
     list_node_parts,
     list_other_files,
@@ -36,7 +35,6 @@ from sunder.harness.campaign.records import Hashes, Started
 from sunder.harness.campaign.source import Source, list_ignored, read_source
 from sunder.harness.common import masking, secret_hashes
 from sunder.harness.config.settings import Settings
-from sunder.harness.results.environment import DIRTY
 from sunder.harness.worlds.containers import compose
 from sunder.harness.worlds.nodes.programs import RELEASES
 from sunder.history.op import OWN_SYSTEMS
@@ -48,8 +46,6 @@ OF_RUNNER = re.compile(
     r"(PWD|HOME|PATH|USER|TMPDIR|HOSTNAME)$|(GITHUB|RUNNER|CI)_|(.*_)?(DATE|TIME|TIMESTAMP)$"
 )
 """Matches the variables that say where and when a build runs, and not what it makes."""
-
-OF_SYSTEM = ("/bin/", "/etc/", "/lib/", "/lib64/", "/sbin/", "/usr/")
 
 
 class Identity:
@@ -69,7 +65,7 @@ class Identity:
         if source:
             variables = source.list_variables()
             variables |= {name: value for each in builds for name, value in each.get("args", {}).items()}
-            first = replace(first, sources=source.hash(_select_settings(variables)), commit=source.commit)
+            first = replace(first, sources=source.hash(_select_settings(variables)))
         self.records = [first]
         """The parts that the settings name, and then the further ones."""
         self._hashes = dict(first.hashes)
@@ -139,7 +135,6 @@ class Identity:
         return Hashes(
             hashes={name: each.digest for name, each in parts.items()},
             built=tuple(name for name, each in parts.items() if self._is_built(each)),
-            image_ids=tuple(each.image_id for each in parts.values() if each.image_id),
         )
 
     def _is_built(self, part: Part) -> bool:
@@ -160,16 +155,12 @@ class Builds:
         for each in records:
             found[each.campaign].append(each)
         self._named = {number: each[0].hashes for number, each in found.items()}
-        self._builds = {number: _complete(merge(each), started[number]) for number, each in found.items()}
+        self._builds = {number: _add_options(merge(each), started[number]) for number, each in found.items()}
 
     def list_same(self, campaign: int) -> set[int]:
         """Returns this campaign, and the earlier ones with its build."""
-        same, others = [campaign], {each for each in self._builds if each < campaign}
-        for known in same if campaign in self._builds else ():
-            found = {each for each in others if self._is_same(min(each, known), max(each, known))}
-            same += found
-            others -= found
-        return {*same}
+        earlier = (each for each in self._builds if each < campaign and campaign in self._builds)
+        return {campaign, *(each for each in earlier if self._is_same(each, campaign))}
 
     def _is_same(self, earlier: int, later: int) -> bool:
         return _is_same(self._builds[earlier], self._builds[later], self._named[later])
@@ -182,9 +173,7 @@ def merge(records: Sequence[Hashes]) -> Hashes:
         | {name: SEVERAL for each in records for name, digest in each.hashes.items() if digest == SEVERAL},
         built=tuple({name for each in records for name in each.built}),
         sources=tuple({digest for each in records for digest in each.sources}),
-        commit=next((each.commit for each in records if each.commit), ""),
         options=tuple({digest for each in records for digest in each.options}),
-        image_ids=tuple({name for each in records for name in each.image_ids}),
     )
 
 
@@ -202,31 +191,15 @@ def _list_changes(then: Hashes, now: Hashes) -> Iterator[str]:
     for name, digest in then.hashes.items():
         is_kept = (
             digest == now.hashes.get(name)
-            or digest in now.image_ids
             or name in built
             or (
                 _has_same_source(then, now) and not secret_hashes.are_comparable(digest, now.hashes.get(name))
             )
-            # Runners update their libraries and tools. That fixes no database that they have not installed.
-            or (_is_of_runner(name, now) and _brings_database(then, built))
             or name in _list_aliases(then)
             or (name.startswith(BASE_OF) and name not in now.hashes)
         )
         if not is_kept or SEVERAL in (digest, now.hashes.get(name)):
             yield name
-
-
-def _is_of_runner(name: str, now: Hashes) -> bool:
-    """Whether a part is a file outside the checkout that belongs to the system, or that this machine lacks."""
-    is_file = os.path.isabs(name) and " " not in name
-    return is_file and (name.startswith(OF_SYSTEM) or name not in now.hashes)
-
-
-def _brings_database(build: Hashes, built: Collection[str]) -> bool:
-    """Whether the nodes run an image or a built file."""
-    return any(name.endswith(ON_NODES) for name in built) or any(
-        name.startswith(IMAGE_OF) for name in build.hashes
-    )
 
 
 def _list_aliases(build: Hashes) -> set[str]:
@@ -236,18 +209,12 @@ def _list_aliases(build: Hashes) -> set[str]:
 
 
 def _has_same_source(then: Hashes, now: Hashes) -> bool:
-    if then.sources and now.sources:
-        return not {*then.sources}.isdisjoint(now.sources)
-    return bool(then.commit) and now.commit.startswith(then.commit)
+    return not {*then.sources}.isdisjoint(now.sources)
 
 
-def _complete(build: Hashes, started: Started) -> Hashes:
-    """Adds what an earlier release has recorded only in `Started`: the options, and a commit without changes."""
-    if build.options:
-        return build
-    is_known = started.builds_commits and DIRTY not in (started.revision or DIRTY)
-    commit = started.revision if is_known else ""
-    return replace(build, options=hash_options(started.configurations.values()), commit=commit)
+def _add_options(build: Hashes, started: Started) -> Hashes:
+    """The first version of the log has the options only in `Started`."""
+    return build if build.options else replace(build, options=hash_options(started.configurations.values()))
 
 
 def hash_options(configurations: Iterable[Settings]) -> tuple[str, ...]:

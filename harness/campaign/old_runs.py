@@ -35,31 +35,45 @@ def close_entry(run: Path, failure: Failure, gone: Iterable[Failure]) -> tuple[s
 
 
 def list_other_entries(run: Path, failure: Failure) -> dict[str, str]:
-    """Maps the symptoms of the other open failures in the campaign of a run to the ids of their entries.
+    """Like `select_other_entries`, for the campaign of a run."""
+    found = (
+        select_other_entries(_read_entries(folder), job, failure) for folder, job in _find_campaigns(run)
+    )
+    return next(found, dict[str, str]())
+
+
+def select_other_entries(entries: Iterable[Entry], job: str, failure: Failure) -> dict[str, str]:
+    """Maps the symptoms of the open failures to the ids of their entries, apart from one failure of a job.
 
     Leaves out a symptom that has only appeared beside this failure, unless shrinking has made it a bug of its own.
     """
     found: dict[str, str] = {}
-    for folder, job in _find_campaigns(run):
-        for entry in _read_entries(folder):
-            is_alone = any(not failure.is_among(dict(r.job.failures), Same.SYMPTOM) for r in entry.all_runs)
-            is_other = not _has_run(entry, job, failure) and (is_alone or entry.needs is not None)
-            if is_other and entry.is_failure and not entry.is_closed:
-                found.setdefault(entry.failure.symptom, entry.id)
+    for entry in entries:
+        is_alone = any(not failure.is_among(dict(r.job.failures), Same.SYMPTOM) for r in entry.all_runs)
+        is_other = not _has_run(entry, job, failure) and (is_alone or entry.needs is not None)
+        if is_other and entry.is_failure and not entry.is_closed:
+            found.setdefault(entry.failure.symptom, entry.id)
     return found
 
 
 def list_companions(run: Path, failure: Failure) -> dict[Path, list[Failure]]:
-    """Returns the other failures that the runs of an entry have shown, by the folder of the shortest run with each."""
-    found, seen = defaultdict[Path, list[Failure]](list), {failure.symptom}
+    """Like `select_companions`, for the entry that has a failure of a run."""
     for folder, job in _find_campaigns(run):
-        entries = (each for each in _read_entries(folder) if _has_run(each, job, failure))
-        jobs = (each.job for entry in entries for each in entry.all_runs)
-        saved = (each for each in jobs if (folder / each.run / run_files.SETTINGS).is_file())
-        for own in sorted(saved, key=lambda each: each.seconds):
-            for other in (each for each, _ in own.failures if each.symptom not in seen):
-                seen.add(other.symptom)
-                found[folder / own.run].append(other)
+        return select_companions(
+            folder, [e for e in _read_entries(folder) if _has_run(e, job, failure)], failure
+        )
+    return {}
+
+
+def select_companions(folder: Path, entries: Iterable[Entry], failure: Failure) -> dict[Path, list[Failure]]:
+    """Returns the other failures that the runs of entries have shown, by the folder of the shortest run with each."""
+    found, seen = defaultdict[Path, list[Failure]](list), {failure.symptom}
+    jobs = (each.job for entry in entries for each in entry.all_runs)
+    saved = (each for each in jobs if (folder / each.run / run_files.SETTINGS).is_file())
+    for own in sorted(saved, key=lambda each: each.seconds):
+        for other in (each for each, _ in own.failures if each.symptom not in seen):
+            seen.add(other.symptom)
+            found[folder / own.run].append(other)
     return found
 
 

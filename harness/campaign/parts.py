@@ -45,7 +45,6 @@ class Part(msgspec.Struct, frozen=True):
     """Empty for an image that the first job will pull."""
     files: tuple[Path, ...] = ()
     """The files of this machine that it consists of."""
-    image_id: str = ""
     tagged_ns: int = 0
     """When an image got its name on this machine."""
     build: Mapping[str, Any] = {}
@@ -158,6 +157,4 @@ def _describe_image(image: Mapping[str, Any], build: Mapping[str, Any]) -> Part:
     version = is_own and dict[str, str](image["Config"].get("Labels") or {}).get(VERSION_LABEL)
     tagged = image.get("Metadata", {}).get("LastTagTime")
     tagged_ns = int(datetime.fromisoformat(tagged).timestamp() * 1e9) if tagged else 0
-    return Part(
-        version or hash_image(image), image_id=image["Id"], tagged_ns=tagged_ns, build=compose.unescape(build)
-    )
+    return Part(version or hash_image(image), tagged_ns=tagged_ns, build=compose.unescape(build))

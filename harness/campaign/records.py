@@ -93,12 +93,8 @@ class Hashes(Record, frozen=True, kw_only=True):
     """The names of the parts that are made from the source."""
     sources: tuple[str, ...] = ()
     """The hashes of the source before and after the build."""
-    commit: str = ""
-    """The commit, if the checkout was clean."""
     options: tuple[str, ...] = ()
     """A hash for each tested set of options of a database."""
-    image_ids: tuple[str, ...] = ()
-    """Earlier releases have recorded these instead of the hashes of images."""
 
 
 class Outcome(Record, frozen=True, kw_only=True):
@@ -313,15 +309,19 @@ class Recheck(Record, frozen=True, kw_only=True):
     passes: bool | None
     """None if too many attempts had no verdict."""
     message: str = ""
+    doubt: str = ""
+    """Why no fix can be proved. Empty if the run has failed, or until the builds are compared."""
 
 
 class Closed(Record, frozen=True, kw_only=True):
-    """`sunder fixed` has confirmed the fix of an entry."""
+    """`sunder fixed` or a campaign has proved the fix of an entry."""
 
     entry: str
     at: datetime
     symptoms: tuple[str, ...] | None = None
     """The symptoms that are proved fixed, or None for all. The entry's runs stay open for their other failures."""
+    proof: str = ""
+    """The failure rates of both builds in words, if a campaign has compared them."""
 
 
 class Spread(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""Shrinks the failures of jobs to small runs, and repeats the open failures of earlier campaigns.
+"""Shrinks the failures of jobs to small runs.
 
 A small run has only the faults, settings and operations that the failure needs. Its folder is inside that of its job.
 """
@@ -11,8 +11,7 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -22,7 +21,7 @@ from msgspec.structs import replace
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import name_run
-from sunder.harness.campaign.records import Recheck, SmallRun
+from sunder.harness.campaign.records import SmallRun
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import screen
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -31,18 +30,9 @@ from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 from sunder.harness.reproduce import emitting, explaining, inputs, shrinking
-from sunder.harness.reproduce.attempt_ids import (
-    ORIGINAL,
-    list_new_seeds,
-)
-from sunder.harness.reproduce.attempts import RED, Repeater
-from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.conditions import find_conditions
-from sunder.harness.reproduce.confidence import Rate
-from sunder.harness.reproduce.executor import Build, Task
+from sunder.harness.reproduce.executor import Task
 from sunder.harness.reproduce.other_failures import OtherFailures
-from sunder.harness.reproduce.series import Series, make_key
-from sunder.harness.results.run_folder import read_run
 from sunder.harness.worlds.simulator.world import Simulator, needs_real_nodes
 from sunder.history.plural import count
 from sunder.nemeses.fault import tag_of
@@ -66,12 +56,6 @@ OPERATIONS_SHARE of a turn may go to removing single operations, once the needed
 
 STACK_SECONDS = 120.0
 """The extra time that a turn gets to find the stack trace at the decisive event, if the campaign has that much left."""
-
-VARIATIONS = 6
-"""How many variations of a small run must pass. `sunder fixed` runs more."""
-
-WHOLE_ATTEMPTS = 3
-"""How often a run that was not shrunk is repeated. The first attempt has its own seed."""
 
 
 class Shrink(Task, frozen=True, kw_only=True):
@@ -221,51 +205,3 @@ def plan_turn(
         total_seconds=min(seconds_left, seconds + STACK_SECONDS),
         known=known,
     )
-
-
-def recheck(
-    entry: Entry,
-    repeater: Repeater,
-    build: Build,
-    own: Mapping[str, str],
-    key: object,
-    others: Collection[str],
-) -> Recheck | None:
-    """Repeats the example of an entry with new seeds, and a small run also with variations. Returns None if the time was too short.
-
-    `own` has the paths and hosts of this campaign, and `key` identifies it. `others` are the symptoms of other entries.
-    Raises UsageError if the run cannot be read.
-    """
-    saved = read_run(repeater.run)
-    make, saved_as = partial(repeater.repeat, build, own), make_key(key, entry.failure)
-    series = Series("this campaign", make, repeater.run, saved_as, entry.failure, ignored=others)
-    if entry.example.small:
-        passes = series.passes(Rate()) and series.survives(VARIATIONS)
-    else:
-        passes = repeat_whole_run(series)
-    ours = [entry.failure, *(each for each in entry.also if each.symptom not in others)]
-    for attempt in series.attempts.values():
-        if any(each.is_among(attempt.failures) for each in ours):
-            return Recheck(run=entry.example.folder, passes=False, message=str(attempt))
-    passes = passes or None  # another failure has an entry of its own
-    if passes is None and repeater.is_late():
-        # The entry stays open in any case, so a few passes are enough.
-        passed = sum(each.outcome == "passed" for each in series.attempts.values())
-        said = f"the time allowed only {count(passed, 'attempt')}"
-        return (
-            Recheck(run=entry.example.folder, passes=True, message=said) if passed >= WHOLE_ATTEMPTS else None
-        )
-    if passes and (warning := check_scheduling(saved)):
-        return Recheck(run=entry.example.folder, passes=None, message=warning)
-    problem = None if passes else series.find(*RED) or series.find_void()
-    return Recheck(run=entry.example.folder, passes=passes, message=str(problem or ""))
-
-
-def repeat_whole_run(series: Series) -> bool:
-    """Repeats a run that was not shrunk. Returns whether all attempts have ended without its failure.
-
-    One of them must have a verdict, and none an error. That is much less than the proof of a fix.
-    """
-    series.extend([ORIGINAL, *list_new_seeds(WHOLE_ATTEMPTS - 1)], "failed")
-    has_verdict = any(each.outcome == "passed" or each.failures for each in series.attempts.values())
-    return len(series.attempts) >= WHOLE_ATTEMPTS and has_verdict and not series.find("failed", "error")

@@ -85,11 +85,6 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
         texts = (repr((each, sorted(variables.items()))) for each in states)
         return tuple(dict.fromkeys(sha256(each.encode()).hexdigest()[:16] for each in texts))
 
-    @property
-    def commit(self) -> str:
-        """The commit, if the checkout was clean before the build. Otherwise ""."""
-        return "" if self._list_new(self.before) else self.before.commit
-
     def list_variables(self) -> dict[str, str]:
         """Returns the environment variables that the build command names."""
         return {name: os.environ.get(name, "") for name in re.findall(r"\$\{?(\w+)", self.command)}

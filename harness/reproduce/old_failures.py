@@ -24,8 +24,9 @@ from sunder.harness.reproduce.attempt_ids import (
     list_new_runs,
     list_new_seeds,
 )
-from sunder.harness.reproduce.attempts import Attempt
+from sunder.harness.reproduce.attempts import Attempt, Original
 from sunder.harness.reproduce.confidence import CHECKPOINTS, Rate
+from sunder.harness.reproduce.inputs import Input
 from sunder.harness.reproduce.series import ALIKE_FAILURES_MIN, FILE, UNSEEN_MAX, Series
 
 OLD_VARIATIONS = 15
@@ -193,6 +194,13 @@ class Others:
             _may_hide(each, self.asked) and not each.is_among(beside) for each in attempt.failures
         )
         return not is_hidden and attempt.operations >= WORK_SHARE_MIN * min(each.operations for each in reds)
+
+
+def read_original(source: Input) -> Attempt:
+    """Returns a saved failure as an attempt."""
+    assert source.result is not None, source.name
+    result = replace(source.result, history=source.history or source.result.history)
+    return replace(Original((), (), ()).judge(ORIGINAL, result), folder=".")
 
 
 def _may_hide(other: Failure, asked: Failure) -> bool:

@@ -55,6 +55,7 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
             *(_describe_entry(each, s, page.rpartition("/")[0], reported) for each in s.entries),
             *(_describe_regression(each, s, reported) for each in s.regressions),
         ],
+        "fixed": [{"id": each.entry, "symptoms": each.symptoms, "proof": each.proof} for each in s.fixes],
         "gaps": s.gaps,
         "self_test": [_describe_catches(each) for each in s.catches],
         "unfinished": [{"job": each.configuration, "seed": each.settings.seed} for each in s.unfinished],

@@ -6,7 +6,6 @@ import html
 import re
 import shlex
 from collections.abc import Iterator, Sequence
-from itertools import takewhile
 
 from sunder.checkers.figures.counts import Figures
 from sunder.checkers.registry import find_checker
@@ -21,10 +20,8 @@ from sunder.harness.campaign.triage import NAMED_MAX, NEW_REASON, NOT_ENDED, Sum
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import capitalize, cut, join_items
 from sunder.harness.core.logs.log_lines import flatten
-from sunder.harness.judging.failure import Same
 from sunder.harness.reproduce.conditions import KNOBS
 from sunder.harness.results import figures, next_steps, run_folder
-from sunder.harness.results.environment import commit_of
 from sunder.history.limits import printable
 from sunder.history.plural import count
 
@@ -72,7 +69,7 @@ def list_warnings(s: Summary) -> Iterator[str]:
     yield from worse[:NAMED_MAX]
     if more := len(worse[NAMED_MAX:]):
         yield f"{count(more, 'other figure is', 'other figures are')} worse too."
-    if s.unproved:
+    if s.unproved and s.red:  # otherwise, they are the first reason for the verdict
         yield f"{count(len(s.unproved), 'failure is', 'failures are')} open and not proved fixed."
     for each in (each for each in s.catches if each.warning):
         yield _name_system(each, s) + cut(printable(each.warning), 2 * LINE_MAX)
@@ -94,8 +91,9 @@ def list_figures(s: Summary) -> Iterator[str]:
 
 
 def list_findings(s: Summary) -> list[str]:
-    """Returns the sentences below the verdict: the figures, the situations that were reached, and the self-test."""
-    return [*list_figures(s), *_describe_situations(s), *list_self_tests(s)]
+    """Returns the sentences below the verdict: the fixes, the figures, the situations that were reached, and the self-test."""
+    fixes = (f"Fixed and closed: {each.entry} ({printable(each.proof)})." for each in s.fixes)
+    return [*fixes, *list_figures(s), *_describe_situations(s), *list_self_tests(s)]
 
 
 def _describe_situations(s: Summary) -> Iterator[str]:
@@ -321,23 +319,14 @@ def introduce_lines(entry: Entry) -> str:
 
 def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     """Returns the command that a reader of an entry needs next, and what it does."""
-    bugs = f"sunder bugs {shlex.join([shorten_path(s.folder), entry.id])}"
     if entry.is_accepted and entry.note.is_decision:
-        return f"{bugs} --clear", "let it fail campaigns again"
-    if not entry.needs_recheck:
-        return make_command(entry, s), "repeat the run"
-    if not entry.example.job.has_folder or _name_other_build(entry):
-        return f"{bugs} --close", "close it"
-    revision = entry.last_seen.revision if s.started.builds_commits else None
-    before = f" --before {revision}" if revision and revision == commit_of(revision) else ""
-    # `sunder fixed` checks the worst failure of the run that is not ignored, so ignore those that are worse than this
-    # one.
-    failures = () if entry.example.small else dict(entry.example.job.failures)
-    before_it = takewhile(lambda each: not each.matches(entry.failure, Same.SYMPTOM), failures)
-    worse = dict.fromkeys(each.symptom for each in before_it)
-    ignore = "".join(f" {shlex.quote(f'--ignore={each}')}" for each in worse)
-    fixed = next_steps.make_command("fixed", s.folder / entry.example.folder, entry.example.job.settings)
-    return fixed + before + ignore, "confirm the fix, and close it"
+        return (
+            f"sunder bugs {shlex.join([shorten_path(s.folder), entry.id])} --clear",
+            "let it fail campaigns again",
+        )
+    if entry.needs_recheck:
+        return s.make_closing_command(entry), "close it, if you have fixed it"
+    return make_command(entry, s), "repeat the run"
 
 
 def make_command(entry: Entry, s: Summary) -> str:

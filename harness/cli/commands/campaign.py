@@ -71,7 +71,7 @@ BUDGET_GROWTH = 4
 @option("--world", "run all jobs in this world, such as lockstep or docker", "NAME")
 @plugin_option()
 @option("--budget limit", "end after this time, such as 5h", "DURATION")
-@option("--no-shrink", "give jobs the time: shrink nothing, and without --since test no other commit")
+@option("--no-shrink", "give jobs the time: shrink nothing, and look for no guilty commit")
 @option("--fail-on-unknown", "let no job be unknown; by default, a few may be")
 @with_workers
 @option(
@@ -418,7 +418,7 @@ def print_summary(s: Summary) -> None:
     for line in text.list_findings(s):
         screen.prose(line)
     unknown = [each for each in s.entries if each.is_reason and not each.is_excused]
-    entries = s.red or (unknown if s.gaps else [])
+    entries = s.red or s.unproved or (unknown if s.gaps else [])
     for entry in entries[:LISTED_MAX]:
         screen.prose(f"{text.noun(entry):7}  {text.message(entry)}")
         for line in page.read_witness(entry, s) if entry is entries[0] else ():
@@ -437,7 +437,8 @@ def print_summary(s: Summary) -> None:
     screen.out(f"page     {shorten_path(s.folder / lists.INDEX)}")
     if s.red:
         screen.out(f"next     {text.make_command(s.red[0], s)}")
-    elif s.unproved and not entries:
-        screen.out(f"next     {text.make_next_command(s.unproved[0], s)[0]}")
+    elif s.unproved:
+        screen.out(f"next     {s.make_closing_command(*s.unproved)}")
+        screen.prose(f"{'':7}  Run this only after a fix. A rare failure often skips a night.")
     elif entries:
         screen.out(f"accept   sunder bugs {shlex.join([shorten_path(s.folder), entries[0].id])} --mute")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Generator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -17,32 +17,29 @@ from msgspec import structs
 
 from sunder.harness.campaign import old_runs, projects
 from sunder.harness.campaign.budget import Budget, Deadline
-from sunder.harness.campaign.commits import on_commit
+from sunder.harness.campaign.commits import on_checkout, on_commit
 from sunder.harness.campaign.config import budget_of
 from sunder.harness.campaign.hashes import Identity
 from sunder.harness.campaign.repository import Checkout, Repository, copy_repository, find_own_repository
-from sunder.harness.campaign.small_runs import repeat_whole_run
 from sunder.harness.campaign.source import Source, watch_build
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
-from sunder.harness.common.building import BuildFailed, git, run_build
+from sunder.harness.common.building import git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.judging import sources
 from sunder.harness.judging.failure import Failure, Same
 from sunder.harness.reproduce import inputs, series, variations
 from sunder.harness.reproduce.attempt_ids import (
-    ORIGINAL,
-    AttemptId,
     Variation,
 )
-from sunder.harness.reproduce.attempts import Attempt, Original, Repeater
+from sunder.harness.reproduce.attempts import Repeater
 from sunder.harness.reproduce.changes import check_scheduling, note_sabotage
-from sunder.harness.reproduce.comparison import Answer, Comparison
+from sunder.harness.reproduce.comparison import TIMES_MIN, Answer, Comparison
 from sunder.harness.reproduce.confidence import CHECKPOINTS
 from sunder.harness.reproduce.executor import Build, Executor
-from sunder.harness.reproduce.old_failures import Other, Others
+from sunder.harness.reproduce.old_failures import Other, Others, read_original
 from sunder.harness.reproduce.series import Series
 from sunder.harness.results import run_folder
 from sunder.history import plural
@@ -76,7 +73,7 @@ REMAINING = (
     "minimum number of attempts on each build",
     "COUNT",
     type=click.IntRange(1, CHECKPOINTS[-1]),
-    default=10,
+    default=TIMES_MIN,
 )
 @count_option(
     "--variations count", "number of runs that search around the failure", default=variations.COUNT, least=0
@@ -153,11 +150,14 @@ def fixed(
             series.world, series.tell = old.world, old.tell
             return series
 
+        def open_new(run: Path, failure: Failure) -> Series:
+            return replace(builds, repeater=structs.replace(repeater, run=run, failure=failure)).open(after)
+
         others = Others(
             asked,
             old,
             new,
-            original=_read_original(source),
+            original=read_original(source),
             is_shrunk="shrunk_from" in source.environment,
             ignored=ignore,
             entries=old_runs.list_other_entries(source.folder, asked),
@@ -170,7 +170,8 @@ def fixed(
         screen.note(f"comparing the builds for at most {screen.duration(max(0, end.seconds_left))}")
         comparison = Comparison(others, count)
         answer = comparison.decide(times, lambda: not end.has_passed())
-        gone = _list_gone(builds, after, new, failures, ignore) if answer.word == "fixed" else []
+        companions = old_runs.list_companions(source.folder, asked)
+        gone = comparison.list_gone(companions, open_new) if answer.word == "fixed" else []
     clock.tell("")
     _report(answer, comparison, as_json=as_json)
     if gone and (closed := old_runs.close_entry(source.folder, asked, gone)):
@@ -192,33 +193,6 @@ def _build(command: str, folder: Path, run: Path, end: Deadline) -> Source | Non
     return watch_build(
         folder, run, command, partial(run_build, command, folder, lambda: not end.has_passed())
     )
-
-
-def _list_gone(
-    builds: Builds, after: str | None, new: Series, failures: Sequence[Failure], ignore: Sequence[str]
-) -> list[Failure]:
-    """Returns the fixed failure, and the others that have disappeared with it. `failures` are those of the compared run.
-
-    The jobs of a campaign may show further failures, which shrinking has removed. For each, one such job is repeated.
-    """
-    repeater, shown = (
-        builds.repeater,
-        [each for attempt in new.attempts.values() for each in attempt.failures],
-    )
-    gone = [repeater.failure, *(f for f in failures if not (f.is_among(shown) or f.is_named(ignore)))]
-    for job, others in old_runs.list_companions(repeater.run, repeater.failure).items():
-        if left := [f for f in others if not (f.is_among([*failures, *shown]) or f.is_named(ignore))]:
-            again = replace(builds, repeater=structs.replace(repeater, run=job, failure=left[0])).open(after)
-            if repeat_whole_run(again):
-                gone += left
-    return gone
-
-
-def _read_original(source: inputs.Input) -> Attempt:
-    assert source.result is not None, source.name
-    result = structs.replace(source.result, history=source.history or source.result.history)
-    attempt = Original((), (), ()).judge(ORIGINAL, result)
-    return structs.replace(attempt, folder=".")
 
 
 def _report(answer: Answer, comparison: Comparison, *, as_json: bool) -> None:
@@ -344,18 +318,7 @@ class Builds:
 
     def _open_here(self, name: str, build: Build, own: dict[str, str]) -> Series:
         repeater = self.repeater
-
-        def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
-            try:
-                if self.repository is not None:  # a commit may have replaced an image of the same name
-                    repeater.tell(f"building {name}")
-                    self.repository.run_build(is_late=repeater.is_late)
-            except BuildFailed:
-                if not repeater.is_late():
-                    raise
-            repeater.tell(f"repeating the failure on {name}")
-            yield from repeater.repeat(build, own, ids)
-
+        make = on_checkout(repeater, own, self.clones.values(), build, name)
         identity = self._identify(build, own)
         key = series.make_key(name, sorted(own.items()), repeater.failure)
         saved = series.read_series(repeater.run, own.get("world", "")) if self.resumes else {}

@@ -57,12 +57,7 @@ def list_same(*campaigns: list[Hashes], **first: Any) -> set[int]:
         (build("several", "a"), build("2", "a"), False),
         (build("1", "a", more={"release": "1"}), build("2", "a", more={"release": "2"}), False),
         (build("1", "a", more={"/opt/db": "1"}), build("2", "a", more={"/opt/db": "2"}), False),
-        (build("1", "a", more={"/usr/lib/libc": "1"}), build("2", "a", more={"/usr/lib/libc": "2"}), True),
-        (
-            build("1", "a", more={"/usr/bin/db": "1"}, built=()),
-            build("1", "a", more={"/usr/bin/db": "2"}, built=()),
-            False,
-        ),
+        (build("1", "a", more={"/usr/lib/libc": "1"}), build("2", "a", more={"/usr/lib/libc": "2"}), False),
     ],
 )
 def test_only_built_parts_may_differ(then: Hashes, now: Hashes, is_same: bool) -> None:
@@ -75,19 +70,6 @@ def test_a_base_image_counts_if_both_machines_have_it() -> None:
     )
     assert list_same(without, old) == list_same(old, without) == {1, 2}
     assert list_same(old, new) == {2}
-
-
-def test_builds_are_the_same_through_a_third_one() -> None:
-    assert list_same([build("1", "a")], [build("1", "b")], [build("9", "z")], [build("2", "b")]) == {1, 2, 4}
-
-
-def test_an_older_log_has_only_its_commit_and_the_ids_of_images() -> None:
-    old, new = [Hashes(hashes={SERVER: "1"})], [build("2", "a", commit="abcdef")]
-    assert list_same(old, new, revision="abc", builds_commits=True) == {1, 2}
-    assert list_same(old, new, revision="abc-dirty-123", builds_commits=True) == {2}
-    assert list_same(old, new, revision="abc") == {2}, "this is a revision of sunder"
-    assert list_same(old, [build("2", "a")], revision="abc", builds_commits=True) == {2}
-    assert list_same(old, [build("2", "a", built=(), image_ids=("1",))]) == {1, 2}
 
 
 def test_a_rebuild_adds_to_the_rate_and_has_no_fix() -> None:
@@ -169,7 +151,7 @@ def test_committing_the_tested_changes_makes_no_new_build(runners: Runners) -> N
 def test_a_build_may_write_tracked_and_untracked_files(runners: Runners) -> None:
     stamp = f"{COMPILE}; date +%N | tee main.o version"
     nights = [runners.night(name, stamp) for name in "aab"]
-    assert list_same(*nights) == {1, 2, 3}
+    assert (list_same(*nights[:2]), list_same(*nights)) == ({1, 2}, {1, 3})
     assert list_same(*nights, runners.night("a", stamp, before="echo fixed >version")) == {4}
 
 

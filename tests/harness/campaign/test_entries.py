@@ -327,7 +327,7 @@ def test_the_best_example_is_saved_small_and_recent_and_shows_nothing_else() -> 
     )
 
 
-def test_an_open_bug_keeps_later_campaigns_from_passing_until_its_small_run_passes() -> None:
+def test_an_open_bug_keeps_later_campaigns_from_passing_although_its_small_run_passes() -> None:
     nights: dict[str, list[AnyRecord]] = {
         "job": [red("b")],
         "fails": [recheck(False)],
@@ -337,13 +337,11 @@ def test_an_open_bug_keeps_later_campaigns_from_passing_until_its_small_run_pass
     }
     for events in product(nights, repeat=3):
         summary = summarize([red("a"), small("a", None)], *([green(), *nights[each]] for each in events))
-        [entry], has_passed = summary.entries, [*filter(None, events)][-1:] == ["passes"]
+        [entry] = summary.entries
         seen_on = max([1, *(number for number, each in enumerate(events, 2) if each in ("job", "fails"))])
-        assert summary.verdict == ("invalid" if seen_on == 4 else "valid" if has_passed else "unknown"), (
-            events
-        )
+        assert summary.verdict == ("invalid" if seen_on == 4 else "unknown"), events
         assert (entry.since.at, entry.last_seen.at, entry.is_new) == (day(1), day(seen_on), False)
-        assert entry.awaits_recheck is (summary.verdict == "unknown")
+        assert entry.needs_recheck is (summary.verdict == "unknown")
 
 
 def test_a_closed_entry_is_new_if_it_comes_back() -> None:

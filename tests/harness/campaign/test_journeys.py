@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from pathlib import Path
 from typing import Any
@@ -50,12 +51,26 @@ def test_a_bug_is_shrunk_traced_fixed_and_closed(tmp_path: Path) -> None:
     assert "Its small run still fails" in project.campaign(code=1).said
 
     project.commit("Sync again", "")
-    assert "not seen in this campaign: Lost write after power-loss" in project.campaign(code=0).said
-    assert "Not seen since campaign 2" in project.sunder("bugs").said
-    small_run = str((project.results / bug["report"]).parent)
-    said = project.sunder("fixed", small_run, "--before", guilty, "--variations", "3", code=0).said
-    assert f"{bug['id']} is closed" in said
+    said = project.campaign(code=0).said
+    assert re.search(
+        rf"Fixed and closed: {re.escape(bug['id'])} \(commit .*; this build: failed in 0 of", said
+    )
     assert "no bug is open" in project.sunder("bugs").said
+
+
+@pytest.mark.slow
+def test_a_failure_that_no_build_repeats_stays_open_until_it_is_closed(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "", CALM | {"seeds": 1, "shrink": False, "again": 0})
+    project.configure(build="echo \"DEFECTS = ['$LUCK']\" > built.py")
+    project.commit("Let luck decide")
+    project.variables["LUCK"] = "stale-always"
+    project.campaign(code=1)
+    project.variables["LUCK"] = ""
+    project.commit("Change the licence")
+    said = project.campaign(code=2).said
+    assert "is not proved fixed: the failure is too rare even before the fix" in said
+    project.sunder(*shlex.split(re.search("next sunder (.*--close)", said)[1]), code=0)
+    project.campaign("--resume", code=0)
 
 
 @pytest.mark.slow

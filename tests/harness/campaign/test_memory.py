@@ -68,15 +68,16 @@ def unknown(error_class: str, kind: str = "errors") -> Outcome:
         ([build("2"), Recheck(run="a", passes=False)], "invalid", "a shows 1 old failure."),
         (
             [build("2"), Recheck(run="a", passes=True)],
-            "valid",
-            "a found no bug. 1 failure is open and not proved fixed.",
+            "unknown",
+            "a proves too little: lost is not proved fixed",
         ),
         (
             [build("1", plugin="1"), Recheck(run="a", passes=True)],
-            "valid",
-            "a found no bug. 1 failure is open",
+            "unknown",
+            "a proves too little: lost is not",
         ),
-        ([build("2")], "unknown", "a proves too little: the run of lost was not repeated"),
+        ([build("2")], "unknown", "a proves too little: lost is not proved fixed"),
+        ([build("2"), Closed(entry="lost", at=day(3), proof="0 of 10")], "valid", "a found no bug."),
     ],
 )
 def test_a_failure_that_was_not_shrunk_stays_open(
@@ -121,6 +122,12 @@ def test_a_run_that_a_mute_does_not_cover_is_not_forgotten() -> None:
 def test_a_fix_does_not_make_the_build_with_the_bug_green() -> None:
     first: list[AnyRecord] = [build("1"), red("a"), Closed(entry="lost", at=day(1))]
     assert [summarize(first, [build(each), green()]).verdict for each in "12"] == ["invalid", "valid"]
+
+
+def test_the_proof_of_a_campaign_does_not_close_the_jobs_that_fail_after_it() -> None:
+    proof = Closed(entry="lost", at=day(2).replace(hour=1), proof="0 of 10")
+    nights = [build("1"), red("a")], [build("2"), proof, red("b")], [build("3"), green()]
+    assert [run.job.run for each in summarize(*nights).unproved for run in each.all_runs] == ["b"]
 
 
 def test_a_fix_closes_only_the_failures_of_the_compared_run() -> None:

@@ -21,6 +21,7 @@ from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import (
     AnyRecord,
+    Closed,
     Commit,
     Hashes,
     Outcome,
@@ -202,9 +203,9 @@ def test_a_failure_is_no_part_of_a_newer_bug_or_of_one_that_is_gone() -> None:
     assert sort([BOTH], [ALONE, Recheck(run="a", passes=True)]) == ["b", "a"]
 
 
-def test_a_part_that_awaits_its_repetition_keeps_the_campaign_from_passing() -> None:
-    passed = [Recheck(run=each, passes=True) for each in "ab"]
-    assert [summarize([BOTH, ALONE], [green(), *passed[:n]]).verdict for n in (1, 2)] == ["unknown", "valid"]
+def test_a_part_that_is_not_proved_fixed_keeps_the_campaign_from_passing() -> None:
+    fixes = [Closed(entry=each, at=day(2), symptoms=(each,)) for each in (LOST.symptom, STALE.symptom)]
+    assert [summarize([BOTH, ALONE], [green(), *fixes[:n]]).verdict for n in (1, 2)] == ["unknown", "valid"]
 
 
 def test_a_second_bug_in_the_runs_of_a_muted_one_is_red() -> None:

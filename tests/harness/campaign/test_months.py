@@ -101,14 +101,15 @@ def test_a_rare_failure_stays_red_for_a_month_within_the_disk_budget(tmp_path: P
                 actions.lose_large_caches(newest=3)
             case 24:
                 project.commit("Fix the rare bug", "")
-            case 27:
+            case 27 if project.entries:
                 project.sunder("bugs", bug, "--close", code=0)
                 project.commit("Close the rare bug")
         code, peak_bytes = actions.run_night(night)
         builds.add((project.folder / "server").read_bytes())
         log_bytes, used_bytes = (project.results / log.FILE).stat().st_size, measure(project.folder / "runs")
         print(f"night {night}: exit code {code}, {used_bytes=}, {peak_bytes=}, {log_bytes=}")
-        assert code == (3 <= night < 24)
+        is_unproved = night >= 24 and bool(project.entries)  # the bug may be too rare for a proof
+        assert code == (2 if is_unproved else 3 <= night < 24)
         assert used_bytes <= budget_bytes
         assert peak_bytes <= (BUDGET_BYTES if night in (16, 18) else budget_bytes)  # these restore more
         assert log_bytes < 250_000
@@ -116,8 +117,9 @@ def test_a_rare_failure_stays_red_for_a_month_within_the_disk_budget(tmp_path: P
         bug = project.entries[0]["id"] if night == 3 else bug
         status = "new" if night == 3 else "still open" if night < 24 else "not seen"
         listed = {each["id"]: each["status"] for each in project.entries}
-        assert listed.get(bug) == (status if 3 <= night < 27 else None)
-        if code:
+        assert listed.get(bug) == (status if code else None)
+        assert not (is_unproved and night >= 27)
+        if code == 1:
             quiet_nights += "invalid" not in project.summary["jobs"]
         if night in (7, 12, 19, 23):
             entry = next(each for each in project.entries if each["id"] == bug)

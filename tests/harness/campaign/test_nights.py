@@ -144,6 +144,8 @@ class Nights(RuleBasedStateMachine):
             assert (project.summary["state"], code != 0) == ("running", True)
         else:  # after a kill, the next command finds the last runs
             self.shown = self.read_runs() | self.shown
+        gone = {symptom for each in project.summary["fixed"] for symptom in each["symptoms"]}
+        self.shown = {run: symptoms - gone for run, symptoms in self.shown.items()}
         self.check_outputs(code, is_killed=is_killed)
         listed = set[str]().union(*map(list_symptoms, project.entries))
         assert {run: missing for run, each in self.shown.items() if (missing := each - listed)} == {}

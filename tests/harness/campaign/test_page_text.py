@@ -119,7 +119,9 @@ def test_an_unknown_campaign_lists_its_gaps_and_a_remedy() -> None:
 def test_bugs_are_grouped_by_their_state_and_each_has_its_own_next_command() -> None:
     first, second = [red("a", STALE), red("b", DIVERGED)], [red("c", STALE), red("d", LOST), red("e", PANIC)]
     s = summarize_all(first, second, notes={PANIC.symptom: MUTED})
-    expected = "New .*replay runs/d.*Still open .*replay runs/c.*Not seen .*fixed runs/b.*Muted.* --clear"
+    expected = (
+        "New .*replay runs/d.*Still open .*replay runs/c.*Not seen .*diverged\\S* --close.*Muted.* --clear"
+    )
     assert re.search(expected, read(find(s, "bugs")))
 
 

@@ -116,12 +116,16 @@ def test_each_gap_says_what_is_missing(jobs: list[Outcome], gaps: list[str]) -> 
 
 def test_a_campaign_owes_a_recheck_only_for_its_own_open_failures() -> None:
     bug = [red("a"), small("a", None)]
-    assert "lost was not repeated" in summarize(bug, [green()]).gaps[0]
-    assert (
-        "gives no verdict, so end it with `sunder bugs runs lost --close`"
-        in summarize(bug, [green(), Recheck(run="small-a", passes=None)]).gaps[0]
-    )
-    assert "the run of lost was not repeated" in summarize(bug[:1], [green()]).gaps[0]
+    close = ". If you have fixed it, run `sunder bugs runs lost --close`"
+    for rechecks, doubt in (
+        ([], "the time was too short to repeat its run"),
+        (
+            [Recheck(run="small-a", passes=True)],
+            "the time was too short to compare this build with the one that had it",
+        ),
+        ([Recheck(run="small-a", passes=True, doubt="it is too rare")], "it is too rare"),
+    ):
+        assert summarize(bug, [green(), *rechecks]).gaps == [f"lost is not proved fixed: {doubt}{close}"]
     assert not summarize(bug, [green()], notes={"lost": MUTED}).gaps
     assert not summarize(bug, [green(settings=TXDB)], configurations={"a": TXDB}).gaps
 

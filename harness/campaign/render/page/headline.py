@@ -160,10 +160,8 @@ def _advise(s: Summary) -> tuple[Markup, str]:
     if s.started.state != "ended" or (s.gaps and s.not_run):
         return say(f"To continue the campaign, {RESUME}.")
     if s.gaps:
-        causes = (
-            each for each in s.entries if each.awaits_recheck or (each.is_reason and not each.is_excused)
-        )
-        if cause := next(causes, None):
+        reasons = (each for each in s.entries if each.is_reason and not each.is_excused)
+        if cause := next(iter([*s.unproved, *reasons]), None):
             return handle(cause)
         unreached = next((each.unreached for each in s.jobs if each.unreached), "")
         if unreached and any(each.is_blind for each in s.catches):
@@ -176,7 +174,7 @@ def _advise(s: Summary) -> tuple[Markup, str]:
             ". Only a declared limit makes a campaign red.",
         )
         return said, regressions.make_command(worse)
-    if entry := next(iter([*s.new_reasons, *s.unproved]), None):
+    if entry := next(iter(s.new_reasons), None):
         return handle(entry)
     if any(each.warning for each in s.catches):
         return say(

@@ -1,0 +1,152 @@
+"""Decides whether a build still has a failure that only earlier builds have shown.
+
+First, the failure's run is repeated on this build. If it fails, the failure is still there. If it passes, that proves
+little, because any change alters the timing. So the campaign then compares this build with the commit that had the
+failure, as `sunder fixed` does. Only the answer FIXED closes the entry. After any other, the campaign cannot be valid.
+
+Both builds are measured anew in each campaign. Attempts of earlier nights may come from another machine or another load,
+and a failure that has become rare for that reason would look fixed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from sunder.harness.campaign import old_runs
+from sunder.harness.campaign.commits import on_checkout, on_commit
+from sunder.harness.campaign.entries import Entry
+from sunder.harness.campaign.records import Closed, Recheck
+from sunder.harness.campaign.repository import Checkout, Repository
+from sunder.harness.campaign.triage import Summary
+from sunder.harness.judging.failure import Failure
+from sunder.harness.reproduce import inputs, variations
+from sunder.harness.reproduce.attempts import RED, Repeater
+from sunder.harness.reproduce.changes import check_scheduling
+from sunder.harness.reproduce.comparison import TIMES_MIN, Comparison, repeat_whole_run
+from sunder.harness.reproduce.confidence import Rate
+from sunder.harness.reproduce.executor import Build
+from sunder.harness.reproduce.old_failures import Others, read_original
+from sunder.harness.reproduce.series import Make, Series, make_key
+from sunder.harness.results.environment import commit_of
+from sunder.harness.results.run_folder import read_run
+
+VARIATIONS = 6
+"""The number of variations of a small run that look for the failure before the builds are compared."""
+
+
+@dataclass(frozen=True)
+class OpenFailure:
+    """An entry that the tested build has not shown, and the means to repeat its run."""
+
+    entry: Entry
+    summary: Summary
+    repeater: Repeater
+    repository: Repository | None
+    build: Build
+    own: Mapping[str, str]
+    """The paths and hosts of this campaign."""
+    identity: object
+    """Identifies this campaign and its build, so that only a resumed campaign continues its attempts."""
+
+    def recheck(self) -> Recheck | None:
+        """Repeats the run with new seeds, and a small run also with variations. Returns None if the time was too short.
+
+        Raises UsageError if the run cannot be read.
+        """
+        saved, others = read_run(self.repeater.run), self._list_other_symptoms()
+        series = self._open_new(self.repeater, partial(self.repeater.repeat, self.build, self.own))
+        series.failure, series.ignored = self.entry.failure, others
+        if self.entry.example.small:
+            passes = series.passes(Rate()) and series.survives(VARIATIONS)
+        else:
+            passes = repeat_whole_run(series)
+        ours = [self.entry.failure, *(each for each in self.entry.also if each.symptom not in others)]
+        for attempt in series.attempts.values():
+            if any(each.is_among(attempt.failures) for each in ours):
+                return Recheck(run=self.entry.example.folder, passes=False, message=str(attempt))
+        if not passes and self.repeater.is_late():
+            return None
+        problem = check_scheduling(saved) if passes else series.find(*RED) or series.find_void()
+        return Recheck(
+            run=self.entry.example.folder,
+            passes=True if passes and not problem else None,  # another failure has an entry of its own
+            message=str(problem or ""),
+            doubt=self._explain_missing_commit(),
+        )
+
+    def compare(self, checkout: Checkout) -> Recheck | Closed | None:
+        """Applies the measure of `sunder fixed`. Returns None if the time was too short.
+
+        Call it after a `recheck` without a `doubt`. Raises UsageError if the run cannot be read.
+        """
+        assert self.entry.recheck is not None, self.entry
+        repeater, asked, source = self.repeater, self.entry.failure, inputs.read(self.repeater.run)
+        commit, *without = (checkout.repository.find_commit(each) for each in self._name_old_commits())
+        seen_on_old = dict[Path, str]()
+
+        def open_old(run: Path, failure: Failure) -> Series:
+            there = replace(repeater, run=run, failure=failure, notice=seen_on_old.__setitem__)
+            series = on_commit(there, self.own, checkout, commit, without)
+            series.key = make_key(series.key, self.identity)
+            return series
+
+        def open_new(run: Path, failure: Failure) -> Series:
+            here = replace(repeater, run=run, failure=failure)
+            return self._open_new(here, on_checkout(here, self.own, [checkout], self.build))
+
+        job, entries = self.entry.example.job.run, self.summary.unmerged
+        others = Others(
+            asked,
+            open_old(repeater.run, asked),
+            open_new(repeater.run, asked),
+            original=read_original(source),
+            is_shrunk=bool(self.entry.example.small),
+            entries=old_runs.select_other_entries(entries, job, asked),
+            open_old=open_old,
+        )
+        comparison = Comparison(others, variations.COUNT)
+        answer = comparison.decide(TIMES_MIN, lambda: not repeater.is_late())
+        rates = "; ".join(map(str, comparison.measured))
+        if answer.word == "fixed":
+            companions = old_runs.select_companions(self.summary.folder, [self.entry], asked)
+            gone = sorted({each.symptom for each in comparison.list_gone(companions, open_new)})
+            return Closed(entry=self.entry.id, at=datetime.now(UTC), symptoms=tuple(gone), proof=rates)
+        for attempt, build in seen_on_old.items():  # without a fix, this build may have these failures too
+            repeater.notice(attempt, build)
+        if failed := others.new.find("failed"):
+            return Recheck(run=self.entry.example.folder, passes=False, message=str(failed))
+        if repeater.is_late():
+            return None
+        return replace(self.entry.recheck, doubt=f"{answer.reason.partition(': ')[0]} ({rates})")
+
+    def _open_new(self, repeater: Repeater, make: Make) -> Series:
+        return Series("this build", make, repeater.run, make_key(self.identity, repeater.failure))
+
+    def _list_other_symptoms(self) -> set[str]:
+        others = {each.failure.symptom for each in self.summary.unmerged if each.id != self.entry.id}
+        return others.union(*(note.symptoms for note in self.summary.notes.values() if note.is_decision))
+
+    def _name_old_commits(self) -> list[str]:
+        """Returns the commit that has last shown the failure, followed by those that were taken out of it."""
+        if named := re.findall(r"\b[0-9a-f]{8}\b", self.entry.example.other_build):
+            return named
+        last = self.entry.last_seen
+        return [commit_of(last.revision)] if last.builds_commits and last.revision else []
+
+    def _explain_missing_commit(self) -> str:
+        """Says why no earlier commit can be compared with this build, or returns ""."""
+        repository, commits = self.repository, self._name_old_commits()
+        if not (repository and repository.covers(self.entry.failure.system) and commits):
+            return "sunder cannot build the version that had it"
+        if missing := [each for each in commits if not repository.find_commit(each)]:
+            return f"this clone lacks commit {missing[0]}, which had it"
+        if commits == [self.summary.started.revision]:
+            return "the same commit has shown it"
+        return ""
