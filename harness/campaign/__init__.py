@@ -51,7 +51,8 @@ The verdict (triage.py), a pure function of the log and the notes
     invalid         The build has an entry that is neither muted nor known. For a pull request, the base must not have it.
     harness-error   A job has ended in an error that is not muted, a database could not run, or the machine has failed.
     unknown         Any of these:
-                    - A workload has no valid job, or a family of faults has had no effect.
+                    - A workload has no valid job, or a family of faults has had no effect. If sunder chooses the jobs, those
+                      that the budget has given too few tries are left out instead (goals.py).
                     - A job is unknown for a reason that chance does not explain, or that the base of a pull request lacks.
                     - More than a fifth of the jobs are unknown by chance, or more than half have tested too little.
                     - An open failure is not proved fixed.

@@ -89,13 +89,13 @@ def _count_faults(asked: Settings, result: Result, families: dict[str, Any]) -> 
     backups = sum(family_of(op) == BACKUP and op.type == "ok" for op in timeline_of(result.history).faults)
     counts: dict[str, int] = {}
     for name in list_families(asked) if ALL in asked.nemesis else result.history.header.families:
-        status = statuses.get(_name_obligation(name))
+        status = statuses.get(name_obligation(name))
         if name != MAINTENANCE and status is not Status.WAIVED and (status or ALL in asked.nemesis):
             counts[name] = families.get(name, {}).get("verified", backups) if status is Status.MET else 0
     return counts
 
 
-def _name_obligation(family: str) -> str:
+def name_obligation(family: str) -> str:
     return "restore" if family == BACKUP else f"fault:{family}"
 
 
@@ -144,7 +144,7 @@ def excuse_idle_families(asked: Settings, result: Result) -> Result:
     """
     if result.verdict is not Valid.UNKNOWN:
         return result
-    families = {_name_obligation(each): each for each in result.history.header.families}
+    families = {name_obligation(each): each for each in result.history.header.families}
     drawn = {name for name, each in families.items() if ALL in asked.nemesis and each not in asked.nemesis}
     met, gaps = [each.name for each in result.obligations if each.status is Status.MET], list_gaps(result)
     if not (gaps and drawn.issuperset(gaps)) or families.keys().isdisjoint(met):

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import cached_property
 from itertools import count, filterfalse, islice
 
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import workarounds
+from sunder.harness.campaign import goals, workarounds
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.coverage import FAILPOINT, FAULT
 from sunder.harness.campaign.entries import list_jobs
@@ -20,7 +21,7 @@ from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.config.variation import draw_settings
+from sunder.harness.config.variation import draw_settings, list_families
 from sunder.harness.core.spec.live_judging import is_long
 from sunder.harness.reproduce.determinism import SAME
 from sunder.machine.draws import Draws
@@ -58,6 +59,7 @@ class Planner:
         self._failpoints = failpoints
         self._uses = Counter[str]()
         """How many jobs have had each family. Those in which it had an effect count twice."""
+        self._effective = set[str]()
         self._recent = defaultdict[str, deque[Outcome]](lambda: deque(maxlen=RECENT_JOBS))
         self._symptoms = defaultdict[str, set[str]](set)
         self._reached = defaultdict[str, set[str]](set)
@@ -138,9 +140,9 @@ class Planner:
         self._seconds[label] += outcome.seconds
         self.longest_seconds = max(self.longest_seconds, outcome.seconds)
         self._recent[s.system].append(outcome)
-        self._uses.update(
-            [*s.nemesis, *(name for name, hits in outcome.coverage.get(FAULT, {}).items() if hits)]
-        )
+        effective = [name for name, hits in outcome.coverage.get(FAULT, {}).items() if hits]
+        self._uses.update([*s.nemesis, *effective])
+        self._effective.update(effective)
         self._failpoints.update(outcome.coverage.get(FAILPOINT, {}))
         if outcome.verdict is Valid.INVALID:
             self._symptoms[s.system].update(failure.symptom for failure, _ in outcome.failures)
@@ -235,12 +237,24 @@ class Planner:
     def _count_uses(self, s: Settings, suspects: Collection[str]) -> Counter[str]:
         """Returns how often each fault family has been used, so that the seed can prefer the least used ones.
 
-        Suspects count as the most used. Returns no counts for the simulator, which runs so many jobs that the seeds
+        A family that has had no effect yet comes first, until it has had its tries (goals.py). Then come those that no
+        simulated job can test. Suspects count as the most used. Returns no counts for the simulator, which runs so many jobs that the seeds
         alone cover all families.
         """
         if not s.vary or find_world(s.world).simulated:
             return Counter()
-        return self._uses + Counter(dict.fromkeys(suspects, 1 + self._uses.total()))
+        uses = self._uses + self._simulated
+        for name, times in self._uses.items():
+            if name not in self._effective and times < goals.TRIES:
+                uses[name] = -1
+        uses.update(dict.fromkeys(suspects, 2 + self._uses.total() + self._simulated.total()))
+        return uses
+
+    @cached_property
+    def _simulated(self) -> Counter[str]:
+        """Counts one use of each family that the simulated jobs can have."""
+        simulated = (each for each in self.configurations.values() if find_world(each.world).simulated)
+        return Counter({name for each in islice(simulated, 1) for name in list_families(each)})
 
     def _prefer_new_failpoints(self, s: Settings) -> Settings:
         if FAILPOINT not in s.nemesis or s.failpoints or not self.plan.shares:

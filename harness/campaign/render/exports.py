@@ -50,6 +50,7 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         "jobs": s.counts,
         "not_run": s.not_run,
         "skipped": s.started.skipped | s.started.untested,
+        "left_out": s.missed.left_out,
         "worse": [each.words for each in s.worse],
         "bugs": [
             *(_describe_entry(each, s, page.rpartition("/")[0], reported) for each in s.entries),

@@ -14,9 +14,10 @@ from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Part, Run
 from sunder.harness.campaign.figures import describe_exceptions
+from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.render import regressions
-from sunder.harness.campaign.triage import NAMED_MAX, NEW_REASON, NOT_ENDED, Summary
+from sunder.harness.campaign.triage import NEW_REASON, NOT_ENDED, Summary
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import capitalize, cut, join_items
 from sunder.harness.core.logs.log_lines import flatten
@@ -92,8 +93,16 @@ def list_figures(s: Summary) -> Iterator[str]:
 
 def list_findings(s: Summary) -> list[str]:
     """Returns the sentences below the verdict: the fixes, the figures, the situations that were reached, and the self-test."""
-    fixes = (f"Fixed and closed: {each.entry} ({printable(each.proof)})." for each in s.fixes)
-    return [*fixes, *list_figures(s), *_describe_situations(s), *list_self_tests(s)]
+    return [
+        *(f"Fixed and closed: {each}" for each in list_fixes(s)),
+        *list_figures(s),
+        *_describe_situations(s),
+        *list_self_tests(s),
+    ]
+
+
+def list_fixes(s: Summary) -> list[str]:
+    return [f"{each.entry} ({printable(each.proof)})." for each in s.fixes]
 
 
 def _describe_situations(s: Summary) -> Iterator[str]:
@@ -167,14 +176,22 @@ def rest(s: Summary) -> str:
         "not seen in this campaign": [*dict.fromkeys(unseen)],
         "not tested": [f"{system} ({why.rstrip('.')})" for system, why in s.started.untested.items()],
         "skipped": [f"{name} ({shorten(why)})" for name, why in s.started.skipped.items()],
-        "workloads left out": s.started.omitted,
         "avoided to get past a failure": [f"{name} ({count(jobs, 'job')})" for name, jobs in avoided],
         "waived": s.started.waived,
         "deleted to keep the disk budget": [*filter(None, [s.started.deleted])],
         "also open": [] if s.red else [*map(shorten, s.gaps[1:])],  # most gaps only follow from a failure
     }
+    parts += [f"left out: {describe_left_out(s)}"] if describe_left_out(s) and not s.red else []
     parts += [f"{words}: {join_items(own, NAMED_MAX)}" for words, own in lists.items() if own]
     return f"{'; '.join(parts)}." if parts else ""
+
+
+def describe_left_out(s: Summary) -> str:
+    """Names all that a campaign has left out. Returns "" if the user has listed its jobs, or if it has not ended."""
+    if s.started.planned or s.started.state != "ended" or not s.jobs:
+        return ""
+    kinds = (f"{kind} ({', '.join(names)})" for kind, names in s.missed.left_out.items())
+    return ", ".join(kinds) or "no workload and no fault"
 
 
 def shorten(message: str) -> str:

@@ -28,7 +28,7 @@ from msgspec.structs import replace as change
 from sunder.checkers.figures.counts import WriteCounts
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import config, render
-from sunder.harness.campaign.records import AnyRecord, Commit, Outcome, Reported
+from sunder.harness.campaign.records import AnyRecord, Closed, Commit, Outcome, Reported
 from sunder.harness.campaign.render import page, text
 from sunder.harness.campaign.triage import Night, Summary
 from sunder.harness.config.settings import Settings
@@ -112,8 +112,18 @@ def test_what_did_not_run_is_said_at_the_top() -> None:
 
 
 def test_an_unknown_campaign_lists_its_gaps_and_a_remedy() -> None:
-    top = read(find(summarize([green()], configurations=dict.fromkeys("abc", Settings())), "verdict"))
+    top = read(
+        find(summarize([green()], configurations=dict.fromkeys("abc", Settings()), planned=1), "verdict")
+    )
     assert "no job has ended for b" in top and "No job has ended for c" in top and "--budget" in top
+
+
+def test_the_top_says_what_was_left_out_fixed_and_deleted() -> None:
+    jobs = [green(coverage={"fault": {"rot": 0}}), Closed(entry="lost", at=day(2), proof="0 of 10")]
+    top = read(find(summarize([red("a")], jobs, deleted="1 page (20 kB)"), "verdict"))
+    assert (
+        "Left out Faults (rot) Fixed lost (0 of 10). Deleted 1 page (20 kB), to keep the disk budget" in top
+    )
 
 
 def test_bugs_are_grouped_by_their_state_and_each_has_its_own_next_command() -> None:

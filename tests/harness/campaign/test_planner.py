@@ -94,6 +94,34 @@ def test_a_job_without_a_leader_has_only_some_core_families() -> None:
     assert all({*CORE} - each and {*CORE} & each for each in jobs)
 
 
+def test_a_family_without_effect_is_repeated_at_once_until_it_has_had_its_tries() -> None:
+    def answer(job: Job) -> Outcome:
+        return replace(
+            passes(job), coverage={"fault": {n: int(n != "partition") for n in job.settings.nemesis}}
+        )
+
+    has_it = [
+        "partition" in each.settings.nemesis
+        for each in search(answer, "lockstep", nemesis="all", vary="keys")
+    ]
+    assert "".join("x" if each else "." for each in has_it).strip(".").startswith("xxxx.")
+
+
+def test_the_first_job_of_the_real_server_has_the_faults_that_the_simulator_lacks() -> None:
+    content = {
+        "workloads": "set",
+        "worlds": ["sim", "lockstep"],
+        "defaults": {"nemesis": "all", "vary": "keys"},
+    }
+    plan = replace(
+        config.plan(content, name="a", source="a"), shares={("sim", "set"): 0.1, ("lockstep", "set"): 0.9}
+    )
+    for seed in range(5):
+        planner = Planner(plan, seed, [], Counter())
+        jobs = (planner.choose(()).settings for _ in range(50))
+        assert "failpoint" in next(each for each in jobs if each.world == "lockstep").nemesis
+
+
 @pytest.mark.usefixtures("with_a_leader")
 def test_each_job_has_the_core_families_and_those_that_have_had_the_fewest_effects() -> None:
     def answer(job: Job) -> Outcome:

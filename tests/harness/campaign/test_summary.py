@@ -94,7 +94,9 @@ def test_each_configuration_needs_a_job_and_each_workload_a_valid_one(
     settings: Settings, verdicts: list[Valid], gaps: list[str]
 ) -> None:
     jobs = [job(each, configuration=label, settings=settings) for each in verdicts for label in "bc"]
-    assert summarize([green()] * 4 + jobs, configurations=dict.fromkeys("bc", settings)).gaps == gaps
+    assert (
+        summarize([green()] * 4 + jobs, configurations=dict.fromkeys("bc", settings), planned=1).gaps == gaps
+    )
 
 
 @pytest.mark.parametrize(
@@ -111,7 +113,7 @@ def test_each_configuration_needs_a_job_and_each_workload_a_valid_one(
     ],
 )
 def test_each_gap_says_what_is_missing(jobs: list[Outcome], gaps: list[str]) -> None:
-    assert summarize([green(), *jobs]).gaps == gaps
+    assert summarize([green(), *jobs], planned=1).gaps == gaps
 
 
 def test_a_campaign_owes_a_recheck_only_for_its_own_open_failures() -> None:

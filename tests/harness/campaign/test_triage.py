@@ -28,9 +28,8 @@ PROOF = GREEN | {"proved": ("fault:kill",)}
 def add_campaign(folder: Path, *jobs: Job, day: int = 1, notes: dict[str, Note] | None = None) -> Summary:
     with open_log(folder) as log:
         at = datetime(2027, 1, day, tzinfo=UTC)
-        log.append(
-            Started(name="a", at=at, first_seed=1, configurations={"a": Settings()}), begins_campaign=True
-        )
+        started = Started(name="a", at=at, first_seed=1, configurations={"a": Settings()}, planned=1)
+        log.append(started, begins_campaign=True)
         for seed, job in enumerate(jobs):
             log.append(Outcome(**{"configuration": "a", "settings": Settings(seed=seed), **job}))
         return triage(folder, log.records, notes or {}, at)

@@ -7,12 +7,13 @@ from collections.abc import Iterator, Sequence
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.entries import Entry
+from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.render import regressions, text
 from sunder.harness.campaign.render.page import self_test, unplanted
 from sunder.harness.campaign.render.page.bugs import RESUME, link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.regressions import link_regression
-from sunder.harness.campaign.triage import NAMED_MAX, NOT_ENDED, Night, Summary
+from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
 from sunder.harness.common.wording import capitalize, join_items
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, format_message, labelled, verdict_section
@@ -32,6 +33,9 @@ def render(s: Summary, progress: str) -> Markup:
         "Changes": _compare_with_base(s) if s.started.base else _compare_with_previous(s),
         "Without the bug": join(*(unplanted.compare(s, name) for name in planted if name)),
         "Jobs": _describe_jobs(s),
+        "Left out": join(capitalize(text.describe_left_out(s))),
+        "Fixed": join(*(format_message(f"{each} ") for each in text.list_fixes(s))),
+        "Deleted": join(s.started.deleted and f"{s.started.deleted}, to keep the disk budget."),
         "Self-test": self_test.summarize(s),
         "Not proved": _list_other_gaps(s),
     }

@@ -78,7 +78,6 @@ def _render_coverage(s: Summary) -> Iterator[Markup]:
         *(("Not tested", f"{name}: {why}") for name, why in started.untested.items()),
         *(("Skipped", f"{name}: {why}") for name, why in started.skipped.items()),
         ("Did not run", count(s.not_run, "job") if s.not_run else ""),
-        ("Workloads left out", ", ".join(started.omitted)),
         ("Waived", ", ".join(started.waived)),
         *(("Not proved", each) for each in s.gaps),
         ("Repeated", f"{count(repeated, 'job')} ran twice and gave the same history." if repeated else ""),
