@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shutil
 import time
-import traceback
 from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
@@ -22,7 +21,7 @@ from sunder.checkers.obligations import HARNESS, Status, sort_open
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage
 from sunder.harness.campaign.records import AVOIDED, Outcome, Sighting
-from sunder.harness.common.errors import UsageError, identify_error
+from sunder.harness.common.errors import UsageError, format_traceback, identify_error
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
@@ -108,7 +107,7 @@ class Job(Task, frozen=True, kw_only=True):
         except Exception as problem:
             said = str(problem) if isinstance(problem, UsageError) else f"{type(problem).__name__}: {problem}"
             cause = "lost" if isinstance(problem, OSError) else "crashed"
-            answer = NoAnswer(cause, " ".join(said.split()), traceback.format_exc())
+            answer = NoAnswer(cause, " ".join(said.split()), format_traceback(problem))
             return self._judge_folder(answer, identify_error(problem))
         if result.recorded.trace and result.verdict in self.runs_twice_if:
             result = _start_second_process().confirm(result, self.settings)

@@ -47,13 +47,27 @@ class NoProgress(Exception):
 
 def describe_error(problem: Exception) -> str:
     """Returns the traceback of an error that has ended a run, or one line if its message says what to do."""
-    import traceback
-
     if isinstance(problem, UsageError):
         return f"UsageError: {' '.join(str(problem).splitlines())}"
     if isinstance(problem, MachineProblem | NoProgress):
         return f"{type(problem).__name__}: {problem}"
-    return "".join(traceback.format_exception(problem))
+    return format_traceback(problem)
+
+
+def format_traceback(problem: BaseException) -> str:
+    """Returns a traceback to be saved. It has no source lines, because those of the user may hold secrets."""
+    import traceback
+
+    summary = traceback.TracebackException.from_exception(problem, lookup_lines=False)
+    waiting = [summary]
+    while waiting:
+        each = waiting.pop()
+        frames = [(frame.filename, frame.lineno or 0, frame.name, "") for frame in each.stack]
+        each.stack = traceback.StackSummary.from_list(frames)
+        vars(each)["text"] = None  # the line of a SyntaxError
+        inner = (each.__cause__, each.__context__, *(each.exceptions or ()))
+        waiting += [one for one in inner if one is not None]
+    return "".join(summary.format())
 
 
 def advise_on_access(path: Path, otherwise: str) -> str:

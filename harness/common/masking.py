@@ -1,6 +1,7 @@
 """The gate for all that leaves sunder: it knows the secrets of this process, and masks them.
 
 Secrets are added where they enter: with the command line, the options, `sunder.yaml`, and the test (core/spec/secrets.py).
+`secret_files.py` and `secret_texts.py` parse these into named values, and `secret_names.py` says which are secrets.
 Nodes, clients and workers get the real values. Masks are applied at these places:
 
     the history         as it is written, so that the run and `sunder check` judge the same text
@@ -11,21 +12,24 @@ Nodes, clients and workers get the real values. Masks are applied at these place
 A secret is masked wherever it occurs, however it is quoted. The exception is a *common* value, which may occur by
 chance: a short one, a number, a word of sunder's own code such as `postgres`, or a public name such as that of a node.
 It is masked only after its name and in URLs. Masking it everywhere would damage histories, and give it away.
+
+A random word in the user's files is a *suspect*: it is masked under any name. But it may be a mere identifier, so it is
+spared if the run needs it, as a name, an option or an operation's value. So no replay ever asks for a suspect.
 """
 
 from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
-from itertools import pairwise
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, TypeVar, cast
 from zlib import crc32
 
-from sunder.harness.common import secret_names
+from sunder.harness.common import secret_files, secret_names, secret_texts
+from sunder.harness.common.secret_texts import Named
 
 MASK = "MASKED"
 """Stands for a secret. It needs no quotes in any format."""
@@ -39,9 +43,14 @@ LINE_CHARS_MIN = 16
 """Lines of this length in a secret, such as a private key, are secrets too."""
 CHUNK_BYTES = 1 << 22
 SETTINGS_BYTES_MAX = 1 << 20
+SUSPECTS_MAX = 200
+"""A file with more random words holds data, and not settings."""
+SUSPECT = ""
+"""The name of a suspect."""
 
 _QUOTE = rb"""(?:\\*["']|&quot;|&#x27;)"""
 _ELLIPSIS = r"(?:\.\.\.|…)".encode()
+_INVOCATION = re.compile(rb'(?m)^\{"process":\d+,"type":"invoke".*')
 _CONTROLS = {"\n": "n", "\r": "r", "\t": "t"}
 
 Text = TypeVar("Text", str, bytes)
@@ -51,18 +60,24 @@ _known: dict[str, _Secret] = {}
 _public: set[str] = set()
 _choices: set[str] = set()
 _declared: set[str] = set()
+_spared: set[str] = set()
 
 
-def add(secrets: Iterable[tuple[str, str]]) -> None:
+def add(secrets: Iterable[Named]) -> None:
     """Masks these values from now on. Each comes with its name."""
     global _known  # noqa: PLW0603  other threads may be reading the old dict
+    found = dict(_known)
+    for name, value in _with_lines(secrets):
+        names: frozenset[str] = found[value].names if value in found else frozenset()
+        if name not in names and secret_names.has_value(value) and MASK not in value:
+            found[value] = _Secret(value, names | {name})
+    _known = dict(sorted(found.items(), key=lambda each: (-len(each[0]), each[0])))
+
+
+def _with_lines(secrets: Iterable[Named]) -> Iterator[Named]:
     for name, whole in secrets:
         lines = (each.strip() for each in whole.splitlines() if not each.startswith("-----"))
-        for value in {whole.strip(), *(each for each in lines if len(each) >= LINE_CHARS_MIN)}:
-            names: frozenset[str] = _known[value].names if value in _known else frozenset()
-            if name not in names and secret_names.has_value(value) and MASK not in value:
-                found = {**_known, value: _Secret(value, names | {name})}
-                _known = dict(sorted(found.items(), key=lambda each: (-len(each[0]), each[0])))
+        yield from ((name, each) for each in {whole.strip(), *(x for x in lines if len(x) >= LINE_CHARS_MIN)})
 
 
 def declare(names: Iterable[str]) -> None:
@@ -84,48 +99,57 @@ def is_secret(name: str, value: str) -> bool:
 
 def has_secret(name: str, value: str) -> bool:
     """Whether an option or a variable is a secret, or contains one."""
-    return mask(value) != value or any(secret_names.has_value(each) for _, each in _find(name, value))
+    content = value.encode(errors="surrogatepass")
+    is_known = any(name != SUSPECT for name, _ in list_secrets_in(content))
+    return is_known or any(MASK not in each for _, each in _find(name, value))
 
 
-def _find(name: str, value: str) -> Iterable[tuple[str, str]]:
-    return [(name, value)] if name.upper() in _declared else secret_names.find_in_variable(name, value)
+def _find(name: str, value: str) -> list[Named]:
+    """The whole value is never taken for a reference, because the shell has replaced those."""
+    whole = [(name, value)] if is_secret(name, value) else []
+    return whole + _select(secret_texts.read_value(name, value))
+
+
+def _select(named: Iterable[Named]) -> list[Named]:
+    return [each for each in named if is_secret(*each) and not secret_texts.is_reference(each[1])]
 
 
 def add_command(command: str | Iterable[object]) -> None:
     """Masks the secrets in a line for a shell, or in a list of words, from now on."""
-    words = [command] if isinstance(command, str) else [*map(str, command)]
-    for word, following in pairwise([*words, ""]):
-        add(secret_names.find_in_text(word))
-        if word.startswith("--"):
-            name, has_value, value = word.removeprefix("--").partition("=")
-            if has_value or not following.startswith("-"):
-                add_variables({name: value if has_value else following})
+    add(_select(secret_texts.read_command([command] if isinstance(command, str) else [*map(str, command)])))
 
 
-def add_file(text: str) -> None:
-    """Masks the secrets in a file with settings from now on."""
-    add(secret_names.find_in_file(text))
-    if _declared:
-        variables = secret_names.list_assignments(text).items()
-        add((name, value) for name, value in variables if name.upper() in _declared and value[:1] != "$")
+def add_data(data: object) -> None:
+    """Masks the secrets in nested dicts and lists from now on."""
+    add(_select(secret_files.read_data("", data)))
 
 
-def add_code(file: Path) -> None:
-    """Masks the secrets in the string literals of a program from now on."""
-    add(secret_names.find_in_file(read_settings(file), only_quoted=True))
+def find_in_file(name: str | PurePath, text: str) -> list[Named]:
+    """Returns the secrets that the text of a file names. The name of the file gives its format."""
+    return _select(secret_files.read_file(PurePath(name).name, text))
+
+
+def add_file(file: Path, text: str | None = None) -> None:
+    """Masks the secrets and the suspects in one of the user's files from now on."""
+    text = read_settings(file) if text is None else text
+    add(find_in_file(file, text))
+    values = [value for _, value in secret_files.read_file(file.name, text)]
+    is_code = file.suffix in secret_files.CODE_SUFFIXES  # nothing repeats its comments and names
+    suspects = secret_names.list_random_words("\n".join(values if is_code else [text, *values]))
+    add((SUSPECT, each) for each in suspects if len(suspects) <= SUSPECTS_MAX)
 
 
 def add_env_files(folder: Path) -> None:
     """Masks the secrets in files such as `.env` and `prod.env` from now on."""
     for file in filter(secret_names.is_env_file, folder.glob("*.env*")):
-        add_file(read_settings(file))
+        add_file(file)
 
 
 def read_settings(file: Path) -> str:
-    """Returns the text of a file, or nothing if it cannot be read. Whoever needs the file reports that."""
+    """Returns the text of a file, or nothing if it is binary or cannot be read. Whoever needs the file reports that."""
     with suppress(OSError):
         if file.is_file() and file.stat().st_size <= SETTINGS_BYTES_MAX:
-            return file.read_text("utf-8", "replace")
+            return "" if "\0" in (text := file.read_text("utf-8", "replace")) else text
     return ""
 
 
@@ -139,8 +163,13 @@ def add_choices(values: Iterable[object]) -> None:
     _choices.update(map(str, values))
 
 
+def spare(texts: Iterable[object]) -> None:
+    """Notes texts that a run must record as they are. The suspects in them are not masked, but secrets are."""
+    _spared.update(map(str, texts))
+
+
 def forget() -> None:
-    for each in (_known, _public, _choices, _declared):
+    for each in (_known, _public, _choices, _declared, _spared):
         each.clear()
 
 
@@ -165,6 +194,22 @@ def mask(text: Text) -> Text:
     return text
 
 
+def mask_history(lines: bytes) -> bytes:
+    """Like `mask`, but first spares the suspects that a workload uses as keys or values. The checkers must tell them apart."""
+    if present := [each for each in _list_secrets() if each.is_suspect and each.raw in lines]:
+        invoked = b"".join(_INVOCATION.findall(lines))
+        spare(each.value for each in present if each.raw in invoked)
+    return mask(lines)
+
+
+def blank(content: bytes, secrets: Iterable[Named]) -> bytes:
+    """Masks only these secrets. The result does not depend on what this process knows."""
+    for name, value in sorted(_with_lines(secrets), key=lambda each: (-len(each[1]), each)):
+        secret = _Secret(value, frozenset({name}))
+        content = secret.replace_whole(content, lambda _: MASK.encode(), is_common=secret.is_plain)
+    return content
+
+
 def mask_data(data: Any) -> Any:
     """Masks all texts in nested lists, tuples and dicts. A key, or the first item of a pair, is the name of its value."""
     if not _known:
@@ -176,7 +221,7 @@ def mask_data(data: Any) -> Any:
             return mask_binary(data)
         case dict():
             return dict(map(mask_data, cast("dict[Any, Any]", data).items()))
-        case [str(name), str(value)] if value in _known and name in _known[value].names:
+        case [str(name), str(value)] if name and value in _known and name in _known[value].names:
             pair = name, value if value in _choices else MASK
             return [*pair] if isinstance(data, list) else pair
         case list() | tuple():
@@ -228,7 +273,10 @@ def copy_tree(source: Path, target: Path) -> None:
 
 
 def _list_secrets() -> list[_Secret]:
-    return [each for value, each in _known.items() if value not in _choices]
+    def is_spared(secret: _Secret) -> bool:
+        return secret.is_suspect and any(secret.value in each for each in (*_spared, *_public, *_choices))
+
+    return [each for value, each in _known.items() if value not in _choices and not is_spared(each)]
 
 
 class _Secret:
@@ -239,19 +287,25 @@ class _Secret:
         """Its longest part that no quoting changes."""
 
     @property
+    def is_suspect(self) -> bool:
+        return self.names == {SUSPECT}
+
+    @property
     def is_common(self) -> bool:
+        return any(self.value in each for each in (*_public,)) or self.is_plain
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether it is short, a number, or a word that sunder writes itself."""
         value = self.value
-        if len(value) <= COMMON_CHARS_MAX or any(value in each for each in (*_public,)):
-            return True
-        return len(value) <= WORD_CHARS_MAX and (
-            not any(map(str.isalpha, value)) or _is_in_own_code(self.raw)
+        return len(value) <= COMMON_CHARS_MAX or (
+            len(value) <= WORD_CHARS_MAX and (not any(map(str.isalpha, value)) or _is_in_own_code(self.raw))
         )
 
     def fill(self, length: int) -> bytes:
         """Returns a mask of this length. It depends on the name, so that `unmask_binary` can tell secrets apart."""
-        return (b"*%04x" % (crc32(min(self.names).encode(errors="replace")) >> 16)).ljust(length, b"*")[
-            :length
-        ]
+        name = min(self.names - {SUSPECT}, default=self.value)
+        return (b"*%04x" % (crc32(name.encode(errors="replace")) >> 16)).ljust(length, b"*")[:length]
 
     def replace(self, content: bytes, make: Callable[[int], bytes]) -> bytes:
         """Replaces each occurrence. `make` gets its length, and returns the replacement."""
@@ -308,7 +362,7 @@ class _Secret:
     @cached_property
     def _name(self) -> re.Pattern[bytes]:
         """Matches the text before a value that follows its name. In JSON, that value must be a text."""
-        own = (re.sub(r"[\W_]", ".", each) for each in sorted(self.names))
+        own = (re.sub(r"[\W_]", ".", each) for each in sorted(self.names - {SUSPECT}))
         names = "|".join((*own, secret_names.PASSWORD)).encode()
         between = rb"(?:(?: *[=:] *| +|:-)%s?|%s *[=:] *%s)" % (_QUOTE, _QUOTE, _QUOTE)
         return re.compile(rb"(?i)(?:%s)%s\Z" % (names, between))

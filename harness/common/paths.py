@@ -7,6 +7,12 @@ from pathlib import Path
 ROOT = "SUNDER_ROOT"
 """On a worker of a cluster, this variable names the folder that has copies of the user's files under their full paths."""
 
+GENERATED = ("__pycache__", "site-packages", "node_modules", "target", ".git")
+"""The folders whose files come from a tool, and not from the user."""
+
+FOLDER_FILES_MAX = 20
+"""A folder with more files holds a release or data, and not the user's settings."""
+
 
 def find_copy(path: Path) -> Path:
     """Returns the copy of a file that the user has named by its absolute path, if there is one, or else the path."""
@@ -26,3 +32,14 @@ def shorten_path(path: Path | str) -> str:
         relative = str(Path(path).relative_to(Path.cwd()))
         return f"./{relative}" if relative.startswith("-") else relative
     return str(path)
+
+
+def list_few_files(path: Path) -> list[Path]:
+    """Returns a file itself, or the files of a small folder."""
+    files = [path] if os.path.isfile(path) else []
+    for folder, inner, names in os.walk(path):
+        inner[:] = sorted({*inner} - {*GENERATED})
+        files += [Path(folder, each) for each in sorted(names)]
+        if len(files) > FOLDER_FILES_MAX:
+            return []
+    return files

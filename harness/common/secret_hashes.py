@@ -19,11 +19,7 @@ def blank(name: str | PurePath, content: bytes) -> bytes:
     is_script = PurePath(name).suffix in (".py", ".sh")
     if len(content) > BYTES_MAX or not (is_script or secret_names.is_settings_file(name)):
         return content
-    text, parts, done = content.decode(errors="surrogateescape"), list[str](), 0
-    for start, end in sorted(secret_names.locate(text, masking.is_secret, only_quoted=is_script)):
-        parts += [text[done:start], masking.MASK] if start >= done else []
-        done = max(done, end)
-    return "".join((*parts, text[done:])).encode(errors="surrogateescape")
+    return masking.blank(content, masking.find_in_file(name, content.decode(errors="replace")))
 
 
 def mark(digest: str, *, is_blanked: bool) -> str:

@@ -13,7 +13,6 @@ import re
 import sys
 import traceback
 from collections.abc import Callable, Collection, Iterable, MutableMapping
-from contextlib import suppress
 from dataclasses import fields
 from functools import cache
 from importlib.metadata import entry_points, packages_distributions, version
@@ -31,14 +30,13 @@ from sunder.harness.common import masking, secret_hashes
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import options_of
 from sunder.harness.common.paths import find_copy
-from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.config import modelled, own_files, program_plugins
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.fault_text import SERIES
-from sunder.harness.config.objects import list_own_options, make_test
+from sunder.harness.config.objects import list_own_options
 from sunder.harness.config.project.database import make_database, read_defaults
 from sunder.harness.config.project.file import ProjectFile, read_project
-from sunder.harness.config.project.place import CLIENT_FOLDER, FILE, find_file, is_project_file, is_trusted
+from sunder.harness.config.project.place import FILE, find_file, is_project_file, is_trusted
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, databases_in
 from sunder.harness.config.settings import Declarations, Settings
 from sunder.harness.core.cluster.cluster import RunningCluster
@@ -79,9 +77,6 @@ OF_COMMANDS = (
     "resume",
 )
 """Options of commands that are no settings. A world cannot have these names."""
-
-COPY_BYTES_MAX = 1_000_000
-"""The maximum size of a file for the nodes that a run folder keeps a copy of."""
 
 _READ: dict[Path, set[Path]] = {}
 """The files that each plugin opened while it was loaded."""
@@ -312,6 +307,8 @@ def _make_absolute(name: str, folder: Path) -> str:
 
 def _import(name: str, *, replaces: bool, folder: Path | None = None) -> ModuleType:
     if program_plugins.is_program(name):
+        for file in program_plugins.list_files(name):
+            masking.add_file(file)
         return program_plugins.load(name, folder)
     if name.endswith(".py"):
         return _run(name, lambda: _from_file(Path(name), replaces=replaces))
@@ -386,11 +383,16 @@ def _from_file(path: Path, *, replaces: bool) -> ModuleType:
             f"for example to my_{path.name}"
         )
     for file in follow_imports([path]):
-        masking.add_code(file)
+        masking.add_file(file)
     if path.stem in sys.modules:
         return sys.modules[path.stem]
-    with own_files.watch_opens(_READ.setdefault(path, set())):
-        return importlib.import_module(path.stem)
+    try:
+        with own_files.watch_opens(_READ.setdefault(path, set())):
+            return importlib.import_module(path.stem)
+    finally:
+        for file in own_files.name_files(_READ[path], [path]):
+            if "site-packages" not in file.parts:
+                masking.add_file(file)
 
 
 def _list_own_modules(plugin: Path) -> set[str]:
@@ -564,35 +566,6 @@ def list_folders() -> set[Path]:
         file.parent
         for file in (*files(), *(f for each in _expand(list_plugins()) for f in _list_files(each)))
     }
-
-
-def copies(settings: Settings) -> tuple[dict[str, bytes], list[str]]:
-    """Returns the user's files that somebody else needs to repeat a run, by name, and the names of those left out.
-
-    These are the plugins, the compose file, and the small files that the client copies to the nodes. The client's other
-    files are left out, because they may contain passwords.
-    """
-    own = [Path(name) for name in list_plugins() if _is_python_file(name) or is_project_file(name)]
-    found = {name: path.read_bytes() for path, name in own_files.name_files(list_test_files(), own).items()}
-    if settings.compose and Path(settings.compose).is_file():
-        found[Path(settings.compose).name] = Path(settings.compose).read_bytes()
-    opened, sent = list_opened(), set[bytes]()
-    if own:
-        with suppress(UsageError):  # the run itself reports this problem
-            read, sent = watch_nodes(make_test(settings))
-            opened |= read
-    missing = [f"{CLIENT_FOLDER}/" for each in list_projects() if (each.folder / CLIENT_FOLDER).is_dir()]
-    for path, name in own_files.name_files(opened, own).items():
-        if name in found or path.suffix == ".pyc" or "site-packages" in path.parts:
-            continue
-        content = path.read_bytes() if path.stat().st_size <= COPY_BYTES_MAX else None
-        is_hidden = any(part.startswith(".") for part in Path(name).parts)  # this includes `..`
-        is_private = is_hidden or is_env_file(name) or b"PRIVATE KEY" in (content or b"")
-        if content is not None and content in sent and not is_private:
-            found[name] = content
-        elif path.suffix != ".py" or content in sent:  # other Python files are installed modules
-            missing.append(name)
-    return found, missing
 
 
 def watch_nodes(test: Test) -> tuple[set[Path], set[bytes]]:

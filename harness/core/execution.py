@@ -224,7 +224,7 @@ def record(
     is_private = masking.has_secrets() and not test.world.simulated
     with open_private_folder(folder) if folder and is_private else nullcontext(folder) as for_world:
         cluster = RunningCluster.open(replace(test), for_world)
-        return open_session(cluster, folder, progress, judge=live, mask=masking.mask).record(
+        return open_session(cluster, folder, progress, judge=live, mask=masking.mask_history).record(
             choose_work(test)
         )
 
@@ -254,8 +254,9 @@ def _mask(recorded: Recorded) -> Recorded:
     if not masking.has_secrets():
         return recorded
     names = ("errors", "mistake", "logs", "environment", "capture", "changes")
+    journal = masking.mask_history(recorded.journal)
     masked = {name: masking.mask_data(getattr(recorded, name)) for name in names}
-    return structs.replace(recorded, journal=masking.mask(recorded.journal), **masked)
+    return structs.replace(recorded, journal=journal, **masked)
 
 
 def _judge(test: Test, recorded: Recorded, live: JudgeProcess | PrefixJudge | None) -> Judged:

@@ -14,14 +14,13 @@ look concurrent.
 """
 
 import asyncio
-import traceback
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.harness.common.errors import NodeProblem, UsageError, identify_error
+from sunder.harness.common.errors import NodeProblem, UsageError, format_traceback, identify_error
 from sunder.harness.core.spec.client import describe
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.history.generator import (
@@ -140,7 +139,7 @@ class Worker:
     def _note(self, message: str, problem: BaseException | None) -> None:
         # Problems with the machine need no traceback, because their messages already say what to do.
         if problem is not None and not isinstance(problem, NodeProblem):
-            message = "".join(traceback.format_exception(problem)) + message
+            message = format_traceback(problem) + message
         self.errors.append(message)
 
 

@@ -13,6 +13,7 @@ from pathlib import Path, PurePosixPath
 from typing import IO
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.judging import run_files
 from sunder.history import limits
 
 SUFFIX = ".sunder"
@@ -90,6 +91,8 @@ def _harmless(path: Path) -> Iterator[tuple[str, IO[bytes]]]:
         parts = PurePosixPath(name).parts
         # Skip `..` and absolute paths, which lead out of the archive. Also skip hidden files, and __MACOSX, which macOS adds.
         hidden = any(part.startswith((".", "/", "__MACOSX")) for part in parts)
+        if parts[:1] == (run_files.CLIENT,) and name.endswith(".txt"):  # such as the copy of .env
+            hidden = ".." in parts
         if PurePosixPath(name).suffix in SUFFIXES and name.isprintable() and not hidden:
             yield name, file
 

@@ -9,7 +9,6 @@ import mmap
 import os
 import signal
 import threading
-import traceback
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
@@ -17,6 +16,7 @@ from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from sunder.harness.common.errors import format_traceback
 from sunder.harness.judging.live import Findings, JudgeFailed, Question
 from sunder.harness.judging.prefix_judge import PrefixJudge
 from sunder.harness.judging.verdicts import HarnessError, Judged, prepare_header
@@ -136,8 +136,8 @@ class JudgeProcess:
                 while self._whole:
                     pipe.send(self._whole.ask(pipe.recv()))
                 self._answer_all(pipe, announce)
-            except Exception:
-                pipe.send(_Crash(traceback.format_exc().strip()))
+            except Exception as problem:
+                pipe.send(_Crash(format_traceback(problem).strip()))
 
     def _answer_all(self, pipe: Connection, announce: Callable[[str], None]) -> None:
         stream = JournalStream(self._path)

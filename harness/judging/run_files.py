@@ -36,7 +36,7 @@ KEPT = "kept"
 COLLECTED = "collected"
 NODES = "nodes"
 CLIENT = "client"
-"""The folder with copies of the user's client, its plugins, its compose file and its small files for the nodes.
+"""The folder with copies of the user's files: in a capsule that was packed with them, and in the runs of earlier releases.
 Their names end with .txt, so that no program runs them by mistake."""
 
 FILLED = {NODES: ".log", CLIENT: ".txt", COLLECTED: ""}

@@ -1,16 +1,16 @@
 """Packs a run folder into one file, called a capsule.
 
 A capsule is a zip archive with the files of the run. It contains nothing about the machine that packed it, so equal
-runs give equal files.
+runs give equal files. It has the user's own files only on request, because no pattern finds every secret in them.
 """
 
 import shutil
 import zipfile
+from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.core import samples
 from sunder.harness.judging import run_files
 
@@ -33,8 +33,8 @@ PARTS = (
 _EARLIEST_ZIP_TIME = (1980, 1, 1, 0, 0, 0)
 
 
-def pack(folder: Path, file: Path) -> int:
-    """Packs a run folder into a capsule, and returns the number of files in it.
+def pack(folder: Path, file: Path, user_files: Mapping[str, Path] = {}) -> int:
+    """Packs a run folder and these files into a capsule, and returns the number of files in it.
 
     Raises UsageError if the run did not finish, or if the capsule already exists.
     """
@@ -51,15 +51,15 @@ def pack(folder: Path, file: Path) -> int:
         )
     if file.exists():
         raise UsageError(f"{file} exists: choose another file, or remove it")
-    parts = [folder / name for name in PARTS if (folder / name).is_file()]
-    parts += sorted((folder / run_files.NODES).glob("*.log"))
-    copies = (folder / run_files.CLIENT).rglob("*.txt")
-    parts += sorted(each for each in copies if not is_env_file(each))  # earlier releases have copied these
+    paths = [folder / name for name in PARTS if (folder / name).is_file()]
+    paths += sorted((folder / run_files.NODES).glob("*.log"))
+    parts = {str(each.relative_to(folder)): each for each in paths}
+    parts |= {f"{run_files.CLIENT}/{name}.txt": path for name, path in user_files.items()}
     temporary = file.with_name(file.name + ".part")
     try:
         with zipfile.ZipFile(temporary, "x") as archive:
-            for part in parts:
-                entry = zipfile.ZipInfo(str(part.relative_to(folder)), _EARLIEST_ZIP_TIME)
+            for name, part in parts.items():
+                entry = zipfile.ZipInfo(name, _EARLIEST_ZIP_TIME)
                 entry.external_attr = 0o644 << 16
                 entry.compress_type, entry.file_size = zipfile.ZIP_DEFLATED, part.stat().st_size
                 with part.open("rb") as content, archive.open(entry, "w") as inside:

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 from sunder.harness.common import screen
 from sunder.harness.common.secret_hashes import are_comparable
 from sunder.harness.common.wording import join_items
-from sunder.harness.config import plugins
+from sunder.harness.config import plugins, user_files
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.reproduce.inputs import Input
-from sunder.harness.results.environment import Revisions, describe_code, describe_revision
+from sunder.harness.results.environment import Revisions, UserFiles, describe_code, describe_revision
 from sunder.harness.results.run_folder import SavedRun
 from sunder.history import capture
 from sunder.history.generator import MS
@@ -96,8 +96,8 @@ def note_sabotage(settings: Settings) -> None:
         screen.note(f"sunder has planted the bug {settings.planted_bug} in this run")
 
 
-def note_changes(source: Input) -> None:
-    """Prints a note if the code, the scheduling or the planted bug changed since the run."""
+def note_changes(source: Input, settings: Settings | None = None) -> None:
+    """Prints a note if the code, the scheduling or the planted bug changed since the run. `settings` are those of its replay."""
     environment = source.environment
     if warning := check_scheduling(source):
         screen.note(warning)
@@ -105,7 +105,10 @@ def note_changes(source: Input) -> None:
     then: Any = environment.get("planted_bug")
     if planted is not None and then and then.get("digest") != planted.digest:
         changed.append(f"the planted bug {planted.planted_bug}")
-    recorded: dict[str, str] = environment.get("plugins", {})
+    saved = UserFiles.of(environment)
+    if files := user_files.list_changed(saved.hashes, user_files.list_files(settings or source.settings)):
+        screen.note(f"{describe_changed(files, saved)}, so results may differ")
+    recorded: dict[str, str] = {} if files else environment.get("plugins", {})
     for name, now in plugins.hash_plugins().items():
         if recorded.get(name, now) != now and are_comparable(recorded[name], now):
             changed.append(name)
@@ -113,6 +116,12 @@ def note_changes(source: Input) -> None:
         screen.note(f"{name} was changed since this run, so results may differ")
     for change in list_code_changes(source):
         screen.note(f"{change}, so results may differ")
+
+
+def describe_changed(files: list[str], saved: UserFiles) -> str:
+    """Says which of the user's files have changed, and which commit had them."""
+    since = f"since this run{saved.describe_commit()}"
+    return f"{join_items(files, CHANGES_MAX)} {'was' if len(files) == 1 else 'were'} changed {since}"
 
 
 def list_code_changes(source: Input) -> list[str]:

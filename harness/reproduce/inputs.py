@@ -36,8 +36,8 @@ from sunder.harness.judging.verdicts import judge
 from sunder.harness.judging.windows import judge_windows
 from sunder.harness.reproduce import capsule
 from sunder.harness.reproduce.long_runs import read_excerpt
-from sunder.harness.results import run_folder, shrunk_runs
-from sunder.harness.results.environment import read_label
+from sunder.harness.results import next_steps, run_folder, shrunk_runs
+from sunder.harness.results.environment import UserFiles, read_label
 from sunder.history import journal as journals
 from sunder.history import limits
 from sunder.history.history import History, Malformed
@@ -316,7 +316,8 @@ def _choose_settings(source: Input, world: str, own: Mapping[str, Any]) -> Setti
     configuration.check_world_settings(settings)
     test = make_test(settings, source.schedule)
     secrets.require_variables(test, source.environment.get(secrets.VARIABLES, ()))
-    secrets.require_in_files([*plugins.list_test_files(), *map(Path, filter(None, [settings.compose]))])
+    if source.folder and (source.folder / run_files.CLIENT).is_dir():
+        secrets.require_in_files([*plugins.list_test_files(), *map(Path, filter(None, [settings.compose]))])
     secrets.add_secrets(test)
     for problem in chain(test.world.problems(test), test.world.missing(test.database)):
         raise UsageError(problem)
@@ -339,9 +340,9 @@ def _validate(settings: Settings) -> None:
 
 
 def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
-    """If the run folder has a copy of the missing plugin, returns an error that says how to load this copy.
+    """If a plugin of the run is missing, returns an error that says where to get it.
 
-    sunder does not load the copy itself, because a stranger may have written it.
+    sunder does not load a copy itself, because a stranger may have written it.
     """
     for name in plugins.missing(run.plugins):
         if (copy := run.folder / run_files.CLIENT / f"{name}.txt").is_file():
@@ -353,6 +354,12 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
                 f"{run.folder} needs the code in {copy}: read it, save it as {shlex.quote(name)}, and add --plugin {shlex.quote(name)}"
                 + limits.short(more + lacking, 1000)
             )
+    if missing := plugins.missing(run.plugins):
+        commit = UserFiles.of(run.environment).describe_commit()
+        return UsageError(
+            f"{run.folder} needs {limits.short(', '.join(missing))}, which it does not contain: use a checkout of the project{commit} "
+            f"and add{next_steps.loading(missing)}, or ask for a capsule that was packed with --with-files"
+        )
     return problem
 
 

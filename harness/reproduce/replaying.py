@@ -102,7 +102,7 @@ def reproduce(runner: Runner, times: int = 1) -> Result:
         raise UsageError(f"a replay cannot make {times} attempts: set `times` to 1 or more")
     replay = runner.replay
     check_finished(replay.source)
-    note_changes(replay.source)
+    note_changes(replay.source, replay.settings)
     tries_nearby = times == 1 and replay.is_exact and not replay.world.simulated
     return _compare(replay, _try_nearby(runner) if tries_nearby else map(runner.run, range(times)))
 

@@ -18,9 +18,10 @@ import msgspec
 from sunder.harness.common import own_code
 from sunder.harness.common.building import git
 from sunder.harness.common.processes import count_cores
-from sunder.harness.config import plugins
+from sunder.harness.config import plugins, user_files
 from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS
+from sunder.harness.config.settings import Settings
 from sunder.harness.planted_bugs.apply import REVISION, current
 from sunder.history import blocks, limits
 from sunder.history.versions import RUN
@@ -28,6 +29,8 @@ from sunder.history.versions import RUN
 PACKAGES = ("sunder-db", "msgspec", "click", "uvloop", "httptools", "docker", "networkx")
 
 DIRTY = "-dirty"
+
+USER_FILES = "user_files"
 
 PROJECT_REVISION = "SUNDER_PROJECT_REVISION"
 
@@ -69,6 +72,38 @@ class Revisions(msgspec.Struct, frozen=True):
             return msgspec.convert(environment, cls)
         except msgspec.ValidationError:
             return cls()
+
+
+class UserFiles(msgspec.Struct, frozen=True):
+    """What a run records in the place of the user's files."""
+
+    commit: str | None = None
+    hashes: dict[str, str] = {}
+
+    @classmethod
+    def of(cls, environment: Mapping[str, Any]) -> UserFiles:
+        """A damaged environment names nothing, and neither does that of an earlier release."""
+        try:
+            return msgspec.convert(environment.get(USER_FILES, {}), cls)
+        except msgspec.ValidationError:
+            return cls()
+
+    def describe_commit(self) -> str:
+        """Returns words such as " at commit 02dbbeb03", or "" if the files were in no repository."""
+        return (
+            f" at commit {limits.printable(limits.short(describe_revision(self.commit)))}"
+            if self.commit
+            else ""
+        )
+
+
+def describe_files(settings: Settings, environment: Mapping[str, Any]) -> dict[str, Any]:
+    """Returns the part of the environment that has the `UserFiles`. `environment` has the `Revisions`."""
+    if not (files := user_files.list_files(settings)):
+        return {}
+    project = Revisions.of(environment).project
+    commit = project.commit if project else find_revision(next(iter(files.values())).parent)
+    return {USER_FILES: msgspec.to_builtins(UserFiles(commit, user_files.hash_files(files)))}
 
 
 def label_history(file: Path, environment: Mapping[str, Any]) -> None:

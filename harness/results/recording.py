@@ -27,7 +27,7 @@ from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.run_locks import RUN_NAME
 from sunder.harness.common.wording import clock
-from sunder.harness.config import configuration, plugins
+from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
@@ -105,11 +105,9 @@ class Recording:
             needed = secrets.list_secret_variables(test)
         started = {**surroundings.describe(settings.system), "started": f"{now:%Y-%m-%dT%H:%M:%SZ}"}
         started |= {secrets.VARIABLES: needed} if needed else {}
-        copies, missing = plugins.copies(settings)
-        started |= {"not_copied": missing} if missing else {}
+        started |= surroundings.describe_files(settings, started)
         recording = cls(folder, settings, started, bool(repeats), variables)
         files = recording._description()
-        files |= {f"{run_files.CLIENT}/{name}.txt": content for name, content in copies.items()}
         if settings.faults is not None and repeats != "small":  # a small run has fewer
             files[run_files.FAULTS] = f"{settings.faults}\n".encode()
         try:

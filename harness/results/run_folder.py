@@ -50,7 +50,7 @@ class SavedRun(msgspec.Struct, frozen=True):
 
     @property
     def not_copied(self) -> list[str]:
-        """The user's files that the client read, but that are not in the run folder."""
+        """The user's files that an earlier release has left out of its copies."""
         return self.environment.get("not_copied", [])
 
 

@@ -1,6 +1,5 @@
 """Runs a test in a run folder. The folder gets a verdict even if the run is interrupted, or if the harness fails."""
 
-import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -9,7 +8,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common import screen
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, format_traceback
 from sunder.harness.core import execution
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
@@ -114,7 +113,7 @@ def _save_failure(recording: Recording, problem: Exception) -> Result:
         verdict=Valid.HARNESS_ERROR,
         message=f"The harness failed: {type(problem).__name__}{f': {first_line}' if first_line else ''}",
         seed=recording.settings.seed or 0,
-        error="".join(traceback.format_exception(problem)),
+        error=format_traceback(problem),
         path=str(recording.folder),
     )
     recording.conclude(result)

@@ -17,7 +17,11 @@ from sunder.harness.common import masking
 from sunder.harness.common.decoding import convert
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import format_value
+from sunder.harness.common.paths import list_few_files
+from sunder.harness.common.secret_files import CODE_SUFFIXES
+from sunder.harness.common.secret_texts import split_words
 from sunder.harness.common.yaml_text import document, read_text
+from sunder.harness.config.project.place import CLIENT_FOLDER
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Replication, Timing, Tolerance
 
 Value = bool | int | float | str
@@ -32,6 +36,9 @@ TODO = "TODO"
 TEXT = "tag:yaml.org,2002:str"
 FOR_NODES = ("command", "environment", "set_up", "maintenance", "options")
 """The keys whose values reach the nodes as they are written."""
+
+RECORDED = ("defaults", "nightly", "pull_request")
+"""The keys whose values become the settings of runs."""
 
 SECTIONS = {each.__name__.lower(): each for each in (Deployment, Timing, Replication, Tolerance, Diagnostics)}
 """The keys that stand for the parts of a `sunder.Database`."""
@@ -113,6 +120,18 @@ class ProjectFile:
         entries = {"compose": [content.compose], "files": content.files, "templates": content.templates}
         return {each.partition(":")[0]: key for key, named in entries.items() for each in named if each}
 
+    def list_client_sources(self) -> list[Path]:
+        """Returns the code of a client program: in its own folder, beside the program, or where `build` names a client."""
+        if self.content.client.endswith(".py") and " " not in self.content.client:
+            return []
+        words = (*split_words(self.content.client), *split_words(self.content.build.replace("\n", " ")))
+        program = Path(words[0])
+        named = [each for each in words if "client" in each.lower() or Path(each).stem == program.stem]
+        paths = [self.folder / each for each in (CLIENT_FOLDER, f"{CLIENT_FOLDER}/src", *named)]
+        paths += [self.folder / f"{program}{suffix}" for suffix in CODE_SUFFIXES]
+        files = (file for path in paths if path.is_relative_to(self.folder) for file in list_few_files(path))
+        return sorted({each for each in files if each.suffix in CODE_SUFFIXES})
+
     def refuse(self, message: object, *keys: str) -> Mistake:
         """Returns the error for a mistake below these keys. If the message quotes a word there, it gets that word's line."""
         below = [each for each in self.words if each.keys[: len(keys)] == keys]
@@ -142,7 +161,7 @@ def read_project(path: Path) -> ProjectFile:
 
 @cache
 def _parse(path: Path, text: str) -> ProjectFile:
-    masking.add_file(text)  # a message about a mistake may quote the file
+    masking.add_file(path, text)  # a message about a mistake may quote the file
     with document(text, os.path.relpath(path)) as (loader, root):
         if not isinstance(root, yaml.MappingNode):
             raise UsageError(f"{os.path.relpath(path)} has no keys: remove it, and run `sunder init`")
@@ -170,15 +189,18 @@ def _parse(path: Path, text: str) -> ProjectFile:
         raise project.refuse(
             f"name cannot be {project.name!r}: use lower-case letters, digits, - and _", "name"
         )
-    _add_secrets(project)
+    _add_secrets(project, text)
     return project
 
 
-def _add_secrets(project: ProjectFile) -> None:
+def _add_secrets(project: ProjectFile, written: str) -> None:
     masking.add_public((project.name, project.content.image, *project.list_sources()))
+    masking.spare(each.text for each in project.words if each.keys[0] in RECORDED)
     masking.declare(project.content.secrets)
-    for word in project.words:
-        masking.add_command(word.text)
+    masking.add_file(project.path, written)  # only now are the declared names known
+    templates = (project.folder / name for name, key in project.list_sources().items() if key == "templates")
+    for file in (*templates, *project.list_client_sources()):
+        masking.add_file(file)
     for name, value in (*project.content.environment.items(), *project.content.options.items()):
         if isinstance(value, list):
             masking.add_choices(value)

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.secret_texts import name_program
 from sunder.harness.common.tasks import concurrently, from_each
 from sunder.harness.core.cluster.canaries import Canaries
 from sunder.harness.core.cluster.connection import DriverConnection
@@ -280,7 +281,8 @@ class RunningCluster(Cluster):
     async def _output(self, node: Node, command: Sequence[str]) -> str:
         reply = await self.running(node.name).execute(command)
         if reply.status:
-            raise RuntimeError(f"`{' '.join(command)}` failed on {node.name}: {reply.output.strip()[-500:]}")
+            program = name_program(command)  # its arguments may be secret
+            raise RuntimeError(f"`{program}` failed on {node.name}: {reply.output.strip()[-500:]}")
         return reply.output
 
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:

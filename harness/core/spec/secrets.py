@@ -4,7 +4,7 @@ import os
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 
-from sunder.harness.common import masking, secret_names
+from sunder.harness.common import masking
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.core.spec.database import list_options
@@ -20,6 +20,7 @@ def add_options(system: str, known: Mapping[str, Option], chosen: Mapping[str, o
     masking.add_public((system,))
     for name, option in known.items():
         masking.add_choices(option.form.choices)
+        masking.spare(each for each in [chosen.get(name)] if each != option.default)
         if not option.by_file:
             for value in filter(None, (option.default, chosen.get(name))):
                 masking.add([(name, str(value))] if option.is_secret(value) else ())
@@ -51,15 +52,14 @@ def require_variables(test: Test, names: Collection[str]) -> None:
 
 
 def require_in_files(files: Iterable[Path]) -> None:
-    """Raises UsageError if a file of the test is the copy from a run, and still has a mask in the place of a secret."""
+    """Raises UsageError if a file is a copy that an earlier release has masked, and still lacks its secret."""
     for file in files:
         text = masking.read_settings(file)
-        for start, end in secret_names.locate(text, masking.is_secret, only_quoted=file.suffix == ".py"):
-            if text[start:end] == masking.MASK:
-                line = text.count("\n", 0, start) + 1
-                raise UsageError(
-                    f"{os.path.relpath(file)}, line {line}, has {masking.MASK} in the place of a secret: write its value there"
-                )
+        if any(value == masking.MASK for _, value in masking.find_in_file(file, text)):
+            line = text.count("\n", 0, text.find(masking.MASK)) + 1
+            raise UsageError(
+                f"{os.path.relpath(file)}, line {line}, has {masking.MASK} in the place of a secret: write its value there"
+            )
 
 
 def require_options(options: Mapping[str, object]) -> None:

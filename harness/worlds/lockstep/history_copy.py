@@ -40,5 +40,5 @@ class HistoryCopy:
             if not unpacker.eof:  # the controller is still writing this block
                 return
             self._read_bytes += len(blocks) - len(unpacker.unused_data)
-            self._unwritten += compress(masking.mask(lines))
+            self._unwritten += compress(masking.mask_history(lines))
             blocks = unpacker.unused_data

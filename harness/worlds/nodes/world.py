@@ -12,8 +12,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
-from sunder.harness.common import masking, processes, scratch, secret_names
+from sunder.harness.common import masking, processes, scratch
 from sunder.harness.common.errors import refuse_unknown
+from sunder.harness.common.paths import list_few_files
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.database import Database, has_program, list_client_options, list_options
@@ -158,15 +159,14 @@ class RealWorld(World):
         for folder in (Path.cwd(), *([Path(module).parent] if module else ())):
             masking.add_env_files(folder)
         nodes = [Node(name, "127.0.0.1", database.port) for name in test.nodes]
+        masking.spare([database.image])
         for node in nodes:
             with suppress(Exception):  # the run reports a hook that fails
                 masking.add_variables(database.environment(node, nodes))
                 command = database.command(node, nodes)
                 masking.add_command(command.values() if isinstance(command, Mapping) else command)
                 for name, file in database.files(node, nodes).items():
-                    if secret_names.is_settings_file(name):
-                        text = masking.read_settings(file) if isinstance(file, Path) else file
-                        masking.add_file(text.decode(errors="replace") if isinstance(text, bytes) else text)
+                    _add_secrets_of_file(name, file)
 
     def missing(self, database: Database) -> Iterator[str]:
         if not (has_program(database) or self.uses_images(database) or self.finds_running_nodes(database)):
@@ -187,3 +187,12 @@ class RealWorld(World):
             return f"{database.name} has no option `version` in its class: add --option upgrade_to=FOLDER instead"
         choices = [str(each) for each in known.form.choices]
         return "" if version in choices else str(refuse_unknown("version", version, choices))
+
+
+def _add_secrets_of_file(name: str, file: Path | str | bytes) -> None:
+    if isinstance(file, Path):
+        for each in list_few_files(file):
+            masking.add_file(each)
+    elif len(file) <= masking.SETTINGS_BYTES_MAX:
+        text = file.decode(errors="replace") if isinstance(file, bytes) else file
+        masking.add(masking.find_in_file(name, "" if "\0" in text else text))

@@ -8,7 +8,6 @@ import asyncio
 import contextlib
 import gc
 import signal
-import traceback
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache, partial
@@ -16,6 +15,7 @@ from types import FrameType
 from typing import Any
 
 from sunder.checkers.health.resources import Usage
+from sunder.harness.common.errors import format_traceback
 from sunder.harness.common.processes import handling, interruptible
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.running_world import (
@@ -211,8 +211,8 @@ class SimWorld:
         """Checks an invariant of a node. An error in the check must not affect the node."""
         try:
             self.watcher.check(name, invariant)
-        except Exception:
-            self.errors.append(traceback.format_exc())
+        except Exception as problem:
+            self.errors.append(format_traceback(problem))
 
     def now_ns(self) -> int:
         return self.loop.now_ns - self.started_ns

@@ -8,7 +8,6 @@ import os
 import socket
 import threading
 import time
-import traceback
 from collections.abc import Callable
 from select import PIPE_BUF
 from typing import Any, cast
@@ -16,7 +15,7 @@ from typing import Any, cast
 import msgspec
 from msgspec.structs import force_setattr
 
-from sunder.harness.common.errors import UsageError
+from sunder.harness.common.errors import UsageError, format_traceback
 from sunder.harness.core.cluster import sockets
 from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff, Worker
@@ -185,7 +184,7 @@ class _Worker:
             except UsageError as mistake:
                 self.outbox.note(MISTAKE, str(mistake))
             except Exception as problem:
-                self.outbox.note(ERROR, f"{traceback.format_exc()}{describe(problem)}")
+                self.outbox.note(ERROR, f"{format_traceback(problem)}{describe(problem)}")
             finally:
                 self._worker.close()
                 await self._sleep(POLL_S * self._is_async)  # an `async` method `close` runs in the background
