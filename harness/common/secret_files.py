@@ -127,4 +127,4 @@ def _list_settings(lines: list[str]) -> Iterator[Named]:
         if value.startswith(("'", '"')):
             yield name, next(iter(secret_texts.split_words(value)), "")
         else:
-            yield name, value.partition(" #")[0].rstrip(" \t;")
+            yield name, re.split(r"\s[#;]", value)[0].rstrip(" \t;")

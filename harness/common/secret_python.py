@@ -28,7 +28,9 @@ def read_python(code: str) -> Iterator[Named]:
                 yield from read_value(name, text)
         if isinstance(value, ast.Tuple | ast.List):
             yield from literals.read_login(name, value.elts)
-    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
+    docstrings = {
+        node.value for node in nodes if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    }
     for node in nodes:
         yield from () if node in docstrings else _read_expression(node, literals)
 

@@ -24,7 +24,7 @@ PASSWORD_FLAGS = {
 }
 """The short flags for a password, and how the names of their programs begin. Elsewhere, they have other meanings."""
 USER_FLAGS = ("-u", "-U", "--user", "--username", "-user", "-username")
-LOGINS = ("u", "user", "auth", "login", "basic-auth", "userpass", "credentials", "creds")
+LOGINS = ("u", "user", "auth", "login", "userpass", "credentials", "creds")
 """The names whose value may be USER:PASSWORD."""
 ASSIGNMENTS_MAX = 4
 """How deep assignments nest, as in `OPTIONS=--set=password=VALUE`."""
@@ -32,6 +32,7 @@ SCHEMES = ("bearer", "basic", "token", "apikey")
 
 _NAME = re.compile(r"[A-Za-z_][\w.-]*")
 _LOGIN = re.compile(r"(?<![\w.%-])(?P<user>[\w.%-]*)(?::(?!//)(?P<password>[^/\s]+))?@(?=[\w\[${(])")
+_PAIR = re.compile(r"[\w.@-]*(?::|(?<=neo4j)/)(?!//|\d+$)(.+)")
 _NEXT_PARAMETER = re.compile(r"[?&;,](?=[\w.-]+=)")
 _DEFAULT = re.compile(r"\$\{(\w+):?[-=]([^}]+)\}")
 _QUOTED = re.compile(r""""((?:[^"\\\n]|\\.)*)"|(?<!\w)'((?:[^'\\\n]|\\.)*)'|`([^`]*)`""")
@@ -129,8 +130,12 @@ def _read_logins(text: str) -> Iterator[Named]:
 
 def _read_words(words: Sequence[str], whole: str) -> Iterator[Named]:
     for word in words:
-        if len(word) < len(whole) and any(map(str.isspace, word)):  # it was in quotes
-            yield from read_text(word)
+        if len(word) < len(whole) and any(
+            each.isspace() or each in "\"'" for each in word
+        ):  # it was in quotes
+            name, _, value = word.partition("=")
+            is_one_value = f'{name}="' in whole or f"{name}='" in whole
+            yield from read_text(value if is_one_value else word)
         yield from _read_assignments(word)
     yield from _read_neighbours(words)
 
@@ -146,9 +151,8 @@ def _read_assignments(word: str) -> Iterator[Named]:
 
 def _read_argument(name: str, value: str) -> Iterator[Named]:
     yield name, value
-    _, is_login, password = value.partition(":")
-    if is_login and name.lower() in LOGINS and not password.isdigit() and "/" not in password:
-        yield MARKED, password
+    if re.split("[_.-]", name.lower())[-1] in LOGINS and (login := _PAIR.fullmatch(value)):
+        yield MARKED, login[1]
 
 
 def _read_neighbours(words: Sequence[str]) -> Iterator[Named]:
@@ -162,8 +166,10 @@ def _read_neighbours(words: Sequence[str]) -> Iterator[Named]:
             yield from _read_flag(word, "" if following.startswith("-") else following, words[:index])
         elif word.lower() in SCHEMES and index and words[index - 1].lower().endswith("authorization:"):
             yield MARKED, following
-        elif _NAME.fullmatch(name := word.removesuffix(":")) and _is_no_prose(following):
-            yield MARKED if name == "Bearer" else name, following
+        elif _NAME.fullmatch(name := word.removesuffix(":")):
+            is_header = word.endswith(":") and "-" in name
+            if is_header or _is_no_prose(following):
+                yield MARKED if name == "Bearer" else name, following
 
 
 def _is_no_prose(word: str) -> bool:

@@ -38,6 +38,7 @@ def capsule(path: Path, output: Path | None, with_files: bool, compose: Path | N
         raise UsageError(f"{path} is a capsule already: send it as it is")
     folder = run_folder.find_run(path).resolve()
     file = output or Path(f"{folder.parent.name}-{folder.name}{SUFFIX}")
+    run_folder.refuse_links(folder)
     saved = run_folder.read_run(folder)
     files = _list_user_files(saved, compose and str(compose)) if with_files else {}
     count = capsules.pack(folder, file, files)

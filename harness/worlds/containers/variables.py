@@ -24,7 +24,11 @@ def list_variables(file: Path) -> dict[str, str]:
 def list_chosen(file: Path) -> dict[str, str]:
     """Returns the variables of the user's shell that the file uses, such as the version of an image, without secrets."""
     chosen = {name: value for name, value in list_variables(file).items() if name in os.environ}
-    return {name: value for name, value in chosen.items() if not masking.has_secret(name, value)}
+    return {
+        name: value
+        for name, value in chosen.items()
+        if not masking.has_secret(name, value) and masking.mask(value) == value
+    }
 
 
 def add_secrets(file: Path, project: Project) -> None:

@@ -171,7 +171,6 @@ def test_no_file_or_message_has_a_secret_and_the_run_repeats_when_it_is_given_ag
     log = (run / "nodes/n1.log").read_text()
     assert "MASKED postgres://me:MASKED@db/x MASKED MASKED\n256 postgres\n" in log
     assert b"denied: 'MASKED' MASKED" in gzip.decompress((run / "history.jsonl.gz").read_bytes())
-    assert "DB_USER: postgres\n  DB_PASSWORD: MASKED\n" in (run / "client/sunder.yaml.txt").read_text()
 
     assert "is secret: give its value with --option api_token=" in sunder("replay", run, code=254)
     assert "give it again" in sunder("replay", run, "--option=api_token=MASKED", code=254)
@@ -181,7 +180,8 @@ def test_no_file_or_message_has_a_secret_and_the_run_repeats_when_it_is_given_ag
     assert not [name for name in zipfile.ZipFile(tmp_path / "runs/run.sunder").namelist() if ".env" in name]
     assert find_leaks(tmp_path / "runs") == {}
 
-    shutil.copy(run / "client/sunder.yaml.txt", tmp_path / "sunder.yaml")
+    (run / "client").mkdir()  # earlier releases have kept masked copies there
+    (tmp_path / "sunder.yaml").write_text(PROJECT.replace("zq9-in-url", "MASKED"))
     assert "sunder.yaml, line 8, has MASKED in the place" in sunder("replay", run, OPTION, code=254)
 
 

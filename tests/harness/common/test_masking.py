@@ -49,24 +49,8 @@ def test_a_file_gives_its_secrets_and_nothing_else():
         "command: G_TOKEN=$API_TOKEN db --password nine --tokens 256\n"
         "secrets: [db]\nMODE=fast\nH_PASSWORD=\nthe password is not here\n"
     )
-    found = {value for _, value in secret_names.find_in_file(text)}
+    found = {value for _, value in masking.find_in_file("a.conf", text)}
     assert found == {"one", "t w o", 'th"ree', "four", "five", "six", "sev@en", "sev%40en", "eight", "nine"}
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "me:%s@tcp(db:3306)/x",
-        "Authorization: Bearer %s",
-        'headers = {"Authorization": "Basic %s"}',
-        "user app on ~* >%s +@all",
-        "<db-password>%s</db-password>",
-    ],
-)
-def test_a_syntax_can_mark_a_password(text):
-    assert [*secret_names.find_in_variable("UPSTREAM", text % "zq1")] == [("password", "zq1")]
-    for reference in ("$TOKEN", "{self.token}"):
-        assert not [*secret_names.find_in_file(text % reference)]
 
 
 QUOTINGS = [

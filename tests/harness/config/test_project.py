@@ -14,7 +14,7 @@ from sunder import UsageError
 from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
-from sunder.harness.config import plugins
+from sunder.harness.config import plugins, user_files
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import trust
@@ -197,12 +197,13 @@ def test_a_path_into_the_checkout_is_refused_although_another_file_has_the_same_
 
 
 @pytest.mark.usefixtures("file")
-def test_a_run_keeps_no_file_from_the_folder_of_the_client() -> None:
+def test_the_files_of_a_test_include_the_folder_of_the_client() -> None:
     Path("sunder-client").mkdir()
     Path("sunder-client/.env").write_text("PASSWORD=1")
     printed(["run", "--dry-run"])
-    kept, left_out = plugins.copies(resolve({"system": "tiny"}))
-    assert kept.keys() == {"sunder.yaml", "server.py"} and left_out == ["sunder-client/"]
+    files = user_files.list_files(resolve({"system": "tiny"}))
+    assert {"sunder.yaml", "server.py", "sunder-client/.env"} <= files.keys()
+    assert "sunder-client/.env" not in user_files.hash_files(files)  # its only word could be guessed
 
 
 def test_a_file_that_the_environment_names_is_built_too(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -325,7 +326,7 @@ def test_a_program_gets_set_up_maintenance_and_varied_settings(file: Path) -> No
         each.read_text() for each in run.glob("nodes/n1*.log")
     )
     assert "compact" in str(read_journal(run / "history.jsonl.gz").events)
-    assert (run / "client/sunder.yaml.txt").read_text() == file.read_text()
+    assert not (run / "client").exists()
     assert "in your checkout of tiny, which has sunder.yaml, at commit " in (run / "report.html").read_text()
     assert "byte for byte" in sunder("replay runs/latest", file.parent)
 

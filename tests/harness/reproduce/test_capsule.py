@@ -156,7 +156,7 @@ class Mine(sunder.Database):
     def command(self, node, nodes):
         return "serve --password " + (HERE / "password").read_text()
     def files(self, node, nodes):
-        return {"server.py": SERVER, **{name: HERE / name for name in ("conf/db.toml", "tls.key", "large")}}
+        return {"server.py": SERVER, **{name: HERE / name for name in ("conf/db.toml", ".key", "large")}}
 """
 
 BEGIN = """
@@ -167,25 +167,36 @@ Recording.begin(configuration.resolve({"system": plugins.system_in("mine.py"), "
 
 
 @pytest.mark.slow
-def test_a_capsule_has_the_small_files_for_the_nodes_and_names_the_others(calm: Path) -> None:
+def test_a_capsule_has_the_users_files_only_on_request_and_then_all_of_them(calm: Path) -> None:
+    def pack(name: str, *words: str) -> str:
+        done = python("-m", "sunder", "capsule", str(calm), "-o", name, *words, at=Path.cwd())
+        return " ".join((done.stdout + done.stderr).split())
+
+    def read_copies(name: str) -> dict[str, str]:
+        client = sources.open_source(Path(name)) / "client"
+        return {str(file.relative_to(client))[:-4]: file.read_text() for file in client.rglob("*.txt")}
+
     Path("conf").mkdir()
-    own = {"server.py": "serve()", "conf/db.toml": "a = 1", "password": "secret", "large": "x" * 2_000_000}
-    for name, text in {**own, "tls.key": "BEGIN PRIVATE KEY", "mine.py": CLIENT}.items():
+    own = {"server.py": "serve()", "conf/db.toml": "a = 1", "password": "zq1-zq1", "large": "x" * 2_000}
+    for name, text in (own := {**own, ".key": "BEGIN PRIVATE KEY", "mine.py": CLIENT}).items():
         Path(name).write_text(text)
     done = python("-c", BEGIN, at=Path.cwd())  # a real run would need containers
     assert done.returncode == 0, done.stderr
-    for name in ("client", "environment.json"):
+    assert not Path("runs/latest/client").exists()
+    for name in ("settings.json", "environment.json"):
         Path("runs/latest", name).replace(calm / name)
-    assert "lacks large, password, tls.key," in " ".join(
-        printed(["capsule", str(calm), "-o", "a.sunder"]).err.split()
-    )
-    client = sources.open_source(Path("a.sunder")) / "client"
-    copies = {str(file.relative_to(client)) for file in client.rglob("*.txt")}
-    assert copies == {"mine.py.txt", "server.py.txt", "conf/db.toml.txt"}
+
+    assert "none of your files" in pack("a.sunder") and read_copies("a.sunder") == {}
+    request = "--with-files", "--plugin=mine.py"
+    assert f"unmasked: {' '.join(sorted(own))}" in pack("b.sunder", *request)
+    assert read_copies("b.sunder") == own
+    Path("conf/db.toml").write_text("a = 2")
+    assert "conf/db.toml was changed since this run" in pack("c.sunder", *request)
+    assert not Path("c.sunder").exists()
 
 
 @pytest.mark.nightly
-def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path) -> None:
+def test_a_capsule_may_contain_the_users_client_but_does_not_run_it(tmp_path: Path) -> None:
     def sunder(*words: str, at: Path) -> str:
         done = python("-P", "-m", "sunder", *words, at=at)
         return done.stdout + done.stderr
@@ -194,7 +205,10 @@ def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path)
     sunder("new", "workload", "mine", at=tmp_path)
     plugin = ("--plugin", "mine.py")
     sunder("run", *plugin, "--workload", "mine", "--time", "1s", "--nemesis", "none", at=tmp_path)
-    sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", at=tmp_path)
+    sunder("capsule", "runs/latest", "-o", "colleague/bare.sunder", at=tmp_path)
+    asked = " ".join(sunder("replay", "bare.sunder", at=colleague).split())
+    assert "needs mine.py, which it does not contain: use a checkout of the project" in asked
+    sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", "--with-files", *plugin, at=tmp_path)
     refused = sunder("replay", "a.sunder", at=colleague)
     [copy] = colleague.rglob("mine.py.txt")
     assert f"needs the code in {copy.relative_to(colleague)}: read it, save it as mine.py" in " ".join(
@@ -202,3 +216,5 @@ def test_a_capsule_contains_the_users_client_but_does_not_run_it(tmp_path: Path)
     )
     copy.rename(colleague / "mine.py")
     assert "REPRODUCED  byte for byte" in sunder("replay", "a.sunder", *plugin, at=colleague)
+    (colleague / "mine.py").write_text((colleague / "mine.py").read_text() + "# changed\n")
+    assert "mine.py was changed since this run" in sunder("replay", "a.sunder", *plugin, at=colleague)
