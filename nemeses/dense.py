@@ -16,7 +16,7 @@ Its rounds (this file)
     The first round is mixed. It has a leader that cannot receive or whose disk hangs, a failpoint, and the job's other
     families. A rotation follows, and then a mixed round with any family that is still unused. After that, three rounds
     in four are rotations if the database has a leader, and one in four if it has none.
-    The run ends when its time is over, often with a crash of all nodes.
+    The run ends when its time is over, often with a crash of all nodes. In real time, its last round is cut short then.
 
 Time
     A bug needs a few events in the right order, and the time between them is unknown. So all times are multiples of the

@@ -84,6 +84,10 @@ class Plan:
         """Lets the present round be the last one."""
         del self.steps[self.position + len(self.next_round[0]) + 1 :]
 
+    def drop_steps_before_settle(self) -> None:
+        """Lets the present round end with the steps that have begun."""
+        del self.steps[self.position : self.position + len(self.next_round[0])]
+
     # Time
 
     @property

@@ -36,6 +36,7 @@ from sunder.harness.worlds.containers.engine import (
 )
 from sunder.harness.worlds.containers.own_node import OwnNode
 from sunder.harness.worlds.containers.reap import REMOVAL_S, reap_containers, remove
+from sunder.harness.worlds.containers.recent_probes import recall
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.children import CAPABILITY, AccountedChildren
 from sunder.harness.worlds.nodes.mechanism import Mechanism
@@ -95,7 +96,14 @@ class Containers(Provider):
         return labels(self.run_id, keep=self._leave_running or self.keep_file or False)
 
     def examine(self) -> dict[str, Support]:
-        return examine_containers(self._image).supports
+        question = self._image, diagnosis.script(), devices(diagnosis.MECHANISMS)
+        with open_engine() as client:
+            printed = recall(
+                question,
+                lambda: _try_mechanisms(client, self._image),
+                lambda printed: all(each.mechanism for each in _read_supports(printed).values()),
+            )
+        return _read_supports(printed)
 
     async def prepare(self) -> dict[str, str]:
         """Creates the network, and returns the nodes' addresses. Raises DockerProblem if this fails."""
@@ -315,8 +323,8 @@ def routes(table: str) -> Iterator[IPv4Network]:
             yield IPv4Network((address, bin(mask).count("1")))
 
 
-def examine_containers(tag: str = "") -> Diagnosis:
-    """Starts a temporary container, and tries each way of injecting faults there. `tag` is its image, by default the node image.
+def examine_containers() -> Diagnosis:
+    """Starts a temporary container, and tries each way of injecting faults there.
 
     Reports a missing engine, or an image that cannot be built, in the result, without raising an error.
     """
@@ -324,13 +332,16 @@ def examine_containers(tag: str = "") -> Diagnosis:
         with open_engine() as client:
             version = Check("engine", f"Docker {client.version()['Version']}")
             try:
-                tag = tag or image.provide_node_image(client)
+                tag = image.provide_node_image(client)
             except NoImage as missing:
                 return _unusable(str(missing), version, Check("image", str(missing)))
-            supports = diagnosis.supports(_try_mechanisms(client, tag)) | {MOVABLE.family: MOVABLE}
-            return Diagnosis(supports, (version, Check("image", tag)))
+            return Diagnosis(_read_supports(_try_mechanisms(client, tag)), (version, Check("image", tag)))
     except DockerProblem as missing:
         return _unusable(str(missing), Check("engine", str(missing)))
+
+
+def _read_supports(printed: str) -> dict[str, Support]:
+    return diagnosis.supports(printed) | {MOVABLE.family: MOVABLE}
 
 
 def _try_mechanisms(client: Engine, tag: str) -> str:

@@ -6,7 +6,6 @@ a container on a new network, as a run does, and connects to it.
 
 import socket
 from contextlib import ExitStack
-from functools import cache
 
 import docker.errors
 
@@ -22,6 +21,7 @@ from sunder.harness.worlds.containers.engine import (
     take_socket,
 )
 from sunder.harness.worlds.containers.provider import create_network, free_subnets
+from sunder.harness.worlds.containers.recent_probes import recall
 
 PORT = 7000
 
@@ -45,13 +45,13 @@ def find_obstacle() -> str:
         raise DockerProblem(f"The engine could not start a container: {trouble.explanation}") from trouble
 
 
-@cache
 def _examine_route() -> str:
     with open_engine() as client:
         tag = image.provide_node_image(client)
         if not processes.has_proc():
             return "this machine has no /proc"
-        return "" if _reaches_container(client, tag) else "this machine has no route to containers"
+        answer = recall(("route", tag), lambda: "reached" if _reaches_container(client, tag) else "", bool)
+        return "" if answer else "this machine has no route to containers"
 
 
 def _reaches_container(client: Engine, tag: str) -> bool:

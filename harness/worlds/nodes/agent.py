@@ -40,10 +40,13 @@ class Agent:
         self._mark = f"{self.folder}/{'pid' if outlives_shell else 'shell.$$'}"
 
     async def install(self) -> None:
-        """Copies all agents to the node."""
-        await self.node.remote.check_output(
-            f"mkdir -p {HOME} && tar -xz --no-same-owner -C {HOME}", content=pack_agents()
-        )
+        """Copies all agents to the node, unless its present shell has done so."""
+        remote = self.node.remote
+        if (await remote.run(f'[ -n "$has_agents" ] && [ -d {HOME}/agents ]')).status:
+            await remote.check_output(
+                f"mkdir -p {HOME} && tar -xz --no-same-owner -C {HOME}", content=pack_agents()
+            )
+            await remote.run("has_agents=1")
 
     async def start(self, *arguments: str) -> None:
         """Starts the program. It gets the PID of the node's shell, the agent's folder, and these arguments."""

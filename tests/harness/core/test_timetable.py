@@ -22,7 +22,7 @@ from sunder.history.cluster_state import ClusterState
 from sunder.history.generator import MS, NEVER, SECOND
 from sunder.history.history import History
 from sunder.history.journal import read_journal
-from sunder.nemeses import PAUSE
+from sunder.nemeses import PARTITION, PAUSE
 from sunder.nemeses.fault import Action, Evidence, Pause, Resume, tag_of
 from sunder.nemeses.schedule import Schedule, TimedFault
 
@@ -214,3 +214,35 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
     assert slow[-2] / quick[-2] == pytest.approx(1.5, abs=0.15)
     chosen = [list_pauses(seconds, nemesis_interval_seconds=1.1) for seconds in (0.1, 0.75)]
     assert chosen[1] == pytest.approx(chosen[0], abs=0.01)
+
+
+def play_dense(world: Timed, seed: int, seconds: float) -> tuple[float, set[str]]:
+    """Returns when the last round has ended, and the steps that were taken."""
+    faults = [PAUSE, PARTITION]
+    session = prepare(world, faults=faults, dense=True, time_seconds=seconds, seed=seed, concurrency=2)
+
+    async def main() -> None:
+        load = Load(session)
+        await load.start()
+        while await load.run_round():
+            step = session.nemesis.begin_settle()
+            await session.nemesis.heal_all()
+            assert not session.nemesis.effects.standing
+            session.nemesis.end_settle(step, Evidence(True, "", 0, 0))
+        await load.finish()
+
+    world.run(main())
+    assert not session.errors
+    return world.now_ns() / SECOND, {name.split()[0] for name, _ in world.injections}
+
+
+SLOW_STEPS = dict.fromkeys(("pause", "resume", "partition", "heal-partition"), 0.4)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_slow_steps_do_not_make_a_dense_run_outlast_its_time(seed: int) -> None:
+    assert 18 < play_dense(Timed(before=SLOW_STEPS), seed, 20)[0] < 21
+
+
+def test_a_dense_run_injects_and_heals_each_family_however_short_its_time() -> None:
+    assert play_dense(Timed(before=SLOW_STEPS), 1, 0.1)[1] == {*SLOW_STEPS}
