@@ -29,7 +29,7 @@ from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, variations
 from sunder.harness.reproduce.attempts import RED, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
-from sunder.harness.reproduce.comparison import TIMES_MIN, Comparison, repeat_whole_run
+from sunder.harness.reproduce.comparison import TIMES_MIN, TOO_RARE, Comparison, repeat_whole_run
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.executor import Build
 from sunder.harness.reproduce.old_failures import Others, read_original
@@ -39,6 +39,8 @@ from sunder.harness.results.run_folder import read_run
 
 VARIATIONS = 6
 """The number of variations of a small run that look for the failure before the builds are compared."""
+
+RARE = "it is too rare for a proof, even on the commit that had it"
 
 
 @dataclass(frozen=True)
@@ -73,12 +75,14 @@ class OpenFailure:
                 return Recheck(run=self.entry.example.folder, passes=False, message=str(attempt))
         if not passes and self.repeater.is_late():
             return None
+        is_too_rare = bool(self.entry.recheck and self.entry.recheck.is_too_rare)
         problem = check_scheduling(saved) if passes else series.find(*RED) or series.find_void()
         return Recheck(
             run=self.entry.example.folder,
             passes=True if passes and not problem else None,  # another failure has an entry of its own
             message=str(problem or ""),
-            doubt=self._explain_missing_commit(),
+            doubt=RARE if is_too_rare else self._explain_missing_commit(),
+            is_too_rare=is_too_rare,
         )
 
     def compare(self, checkout: Checkout) -> Recheck | Closed | None:
@@ -124,7 +128,8 @@ class OpenFailure:
             return Recheck(run=self.entry.example.folder, passes=False, message=str(failed))
         if repeater.is_late():
             return None
-        return replace(self.entry.recheck, doubt=f"{answer.reason.partition(': ')[0]} ({rates})")
+        doubt = RARE if answer is TOO_RARE else answer.reason
+        return replace(self.entry.recheck, message=rates, doubt=doubt, is_too_rare=answer is TOO_RARE)
 
     def _open_new(self, repeater: Repeater, make: Make) -> Series:
         return Series("this build", make, repeater.run, make_key(self.identity, repeater.failure))

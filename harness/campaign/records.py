@@ -311,6 +311,8 @@ class Recheck(Record, frozen=True, kw_only=True):
     message: str = ""
     doubt: str = ""
     """Why no fix can be proved. Empty if the run has failed, or until the builds are compared."""
+    is_too_rare: bool = False
+    """Whether even the old build has seldom shown the failure. Later campaigns then spend no time on a comparison."""
 
 
 class Closed(Record, frozen=True, kw_only=True):

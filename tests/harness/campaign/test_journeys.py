@@ -68,7 +68,10 @@ def test_a_failure_that_no_build_repeats_stays_open_until_it_is_closed(tmp_path:
     project.variables["LUCK"] = ""
     project.commit("Change the licence")
     said = project.campaign(code=2).said
-    assert "is not proved fixed: the failure is too rare even before the fix" in said
+    assert "is not proved fixed: it is too rare for a proof" in said
+    runs = len(project.list_seeds())
+    assert "it is too rare for a proof" in project.campaign(code=2).said
+    assert len(project.list_seeds()) - runs == 1 + 3, "one job and the repetitions, but no second comparison"
     project.sunder(*shlex.split(re.search("next sunder (.*--close)", said)[1]), code=0)
     project.campaign("--resume", code=0)
 
