@@ -39,7 +39,8 @@ TUTORIAL = ROOT / "docs/start/tutorial.md"
 NOT_HERE = {
     "tests": "runs tests of the project, this one among them",
     "hours": "takes half an hour or more",
-    "system": "runs a system in containers for a minute or more: .ci/night does it",
+    "system": "runs another system in containers for a minute or more: .ci/night does it",
+    "containers": "runs the store in containers for minutes: a nightly test has those of the README",
     "machine": "changes the machine: images, packages, services, what other users have left",
     "hosts": "needs other machines: test_ssh_world.py and test_cluster.py have some",
     "given": "reads a file that the reader has and we have not",
@@ -140,6 +141,25 @@ def pages() -> list[Path]:
 @pytest.mark.slow
 def test_the_examples_of_the_readme_work_and_the_red_one_loses_a_write(tmp_path: Path) -> None:
     assert re.search(r"lost writes: [1-9]", play(ROOT / "README.md", tmp_path, **SHORT))
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+def test_the_readme_runs_a_night_in_containers_and_replays_a_bug_from_its_history(tmp_path: Path) -> None:
+    blocks = [fence.text for fence in fences(ROOT / "README.md") if fence.word == "containers"]
+    *nights, replay = commands(re.sub(r"--budget \w+", "--budget 3m", "".join(blocks)))
+    page = tmp_path / "page.md"
+    page.write_text(f"```sh\n{''.join(nights)}```\n")
+    printed = play(page, tmp_path)
+    assert (tmp_path / "runs/dynamo/index.html").is_file()
+
+    run = tmp_path / re.findall(r"^next +sunder replay (\S+)", printed, re.MULTILINE)[-1]
+    elsewhere = tmp_path / "elsewhere"
+    (elsewhere / "RUN").mkdir(parents=True)
+    shutil.copy(run / "history.jsonl.gz", elsewhere / "RUN")
+    shutil.rmtree(tmp_path / "runs")
+    page.write_text(f"```sh\n{replay}```\n")
+    assert re.search(r"^REPRODUCED +invalid", play(page, elsewhere), re.MULTILINE)
 
 
 @pytest.mark.slow
