@@ -118,6 +118,7 @@ def campaign(
     \b
         sunder campaign
         sunder campaign --since origin/main
+        sunder campaign --system dynamo --world docker
         sunder campaign --system etcd --budget 1h
         sunder campaign nightly.yaml --resume
     """
@@ -193,7 +194,8 @@ class Subject(NamedTuple):
         """Raises UsageError unless the options name exactly one thing to test."""
         if sum(each is not None for each in (self.file, self.project or self.system, self.client)) != 1:
             raise UsageError(
-                "say what to test: give one of a campaign file, --system NAME and --client FILE, or write a sunder.yaml with `sunder init`"
+                "say what to test: give one of a campaign file, --system NAME and --client FILE, or write a sunder.yaml with "
+                "`sunder init`. `sunder campaign --system dynamo --world docker` tests the built-in store in containers"
             )
         if self.file and self.world:
             raise UsageError(
