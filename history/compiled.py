@@ -58,7 +58,7 @@ _SAMPLE_BYTES = 1024 * 1024
 """The number of lines in a file is estimated from so many of its first bytes."""
 
 COMPILING = "compiling the checkers for large histories; this takes half a minute, but only once"
-MISSING = "this history is large: sunder's extra `large` judges it faster (in a checkout: pip install -e '.[large]')"
+MISSING = "this history is large, and the package numba would judge it faster"
 UNCACHED = "compiled code cannot be cached, so every command will compile it again"
 
 

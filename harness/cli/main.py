@@ -120,12 +120,20 @@ def cli() -> None:
     """
 
 
+def _report_on_kernels(message: str) -> None:
+    if message == compiled.MISSING:
+        from sunder.harness.common.packages import make_install_command
+
+        message += f": run `{make_install_command(extra='large')}`"
+    click.echo(f"sunder: {message}", err=True)
+
+
 def call(arguments: Sequence[str]) -> int:
     """Runs one command and returns its exit code. Prints every expected error as one sentence."""
     masking.add_variables(os.environ)
     masking.add_command(arguments)
     try:
-        compiled.report = lambda message: click.echo(f"sunder: {message}", err=True)
+        compiled.report = _report_on_kernels
         code = cli.main(args=list(arguments), prog_name="sunder", standalone_mode=False, obj=list(arguments))
         return code if isinstance(code, int) else exits.VALID
     except BuildFailed as problem:

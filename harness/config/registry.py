@@ -11,6 +11,7 @@ from typing import Any
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
+from sunder.harness.common.packages import list_requirements, make_install_command
 from sunder.harness.config.fault_text import SERIES
 from sunder.harness.core.cluster.administrator import Maintenance
 from sunder.harness.core.cluster.backup import Backup
@@ -61,9 +62,9 @@ class Databases(Registry[type[Database]]):
         try:
             found: Any = super().load(name)
         except ModuleNotFoundError as missing:
-            raise MissingDriver(
-                f"{name} needs the Python package {missing.name}: run `pip install sunder-db[{name}]`"
-            ) from None
+            # A module's name may belong to a stranger on PyPI, so only an extra says what to install.
+            command = make_install_command(*list_requirements(name) or ["PACKAGE"])
+            raise MissingDriver(f"{name} needs the Python package {missing.name}: run `{command}`") from None
         [database] = databases_in(found) if isinstance(found, ModuleType) else [found]
         return database
 

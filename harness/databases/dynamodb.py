@@ -11,6 +11,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 import sunder
+from sunder.harness.common.packages import make_install_command
 from sunder.harness.databases._service import ADDRESS, FOLDER, Service, results
 
 TABLE = "sunder"
@@ -54,7 +55,7 @@ SESSION, CREATING = boto3.session.Session(), threading.Lock()
 
 class Dynamodb(Service):
     emulator = f"PYTHONPATH={FOLDER} exec python3 server.py"
-    install = "run `pip install 'sunder-db[dynamodb]'`"
+    install = f"run `{make_install_command(extra='dynamodb')}`"
     guarantees = dict.fromkeys(("append", "wr", "long-fork"), "serializable")
 
     def emulator_folder(self):

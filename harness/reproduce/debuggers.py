@@ -17,6 +17,7 @@ from typing import Literal
 
 from sunder.harness.common import processes, scratch, screen
 from sunder.harness.common.errors import UsageError, advise_on_access
+from sunder.harness.common.packages import make_install_command
 from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
 from sunder.machine.failpoints.functions import list_sections
 from sunder.machine.syscalls import Call
@@ -27,7 +28,7 @@ INSTALL = {
     "gdb": "install the package gdb",
     "dlv": "run `go install github.com/go-delve/delve/cmd/dlv@latest`",
     "jhsdb": "install the JDK that the node runs",
-    "py-spy": "run `pip install py-spy`",
+    "py-spy": f"run `{make_install_command('py-spy')}`",
 }
 TOOLS: dict[Language, str] = {"Go": "dlv", "Java": "jhsdb", "Python": "py-spy", "native": "gdb"}
 """What prints the stacks."""

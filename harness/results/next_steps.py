@@ -8,6 +8,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.common.packages import make_install_command
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
@@ -127,9 +128,9 @@ def test_commands(test: Path | str) -> Iterator[tuple[str, str]]:
     """
     if Path("harness/results").is_dir():  # this is sunder's own repository, whose tests need more packages
         if not all(map(find_spec, ("pytest", "xdist", "hypothesis"))):
-            yield "first", "pip install -e '.[test]'"
+            yield "first", make_install_command(extra="test")
     elif find_spec("pytest") is None:
-        yield "first", "pip install pytest"
+        yield "first", make_install_command("pytest")
     yield "test", f"python -m pytest {shlex.quote(shorten_path(test))}"
 
 

@@ -124,4 +124,4 @@ def test_without_numba_a_large_history_is_judged_and_names_the_extra(tmp_path: P
     (tmp_path / "history.json").write_text(json.dumps(events))
     done = python("-c", WITHOUT_NUMBA, "check", "history.json", at=tmp_path)
     assert done.stdout.startswith("INVALID"), done.stdout + done.stderr
-    assert done.stderr.count("'.[large]'") == 1
+    assert done.stderr.count("-m pip install 'numba") == 1

@@ -21,6 +21,7 @@ from sunder.harness.campaign.cluster.bundle import Bundle
 from sunder.harness.campaign.cluster.needs import CheckMachine, Needs, ShortRun
 from sunder.harness.common import limits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.packages import make_install_command
 from sunder.harness.config import configuration
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce.attempts import Repeat
@@ -54,7 +55,7 @@ def connect(address: str) -> Generator[Cluster]:
     try:
         from distributed import Client
     except ImportError:
-        raise UsageError("--cluster needs Dask: pip install -e '.[cluster]'") from None
+        raise UsageError(f"--cluster needs Dask: run `{make_install_command(extra='cluster')}`") from None
     for name in ("distributed", "distributed.client", "distributed.core"):
         logging.getLogger(name).setLevel(logging.CRITICAL)  # do not log errors that are also raised
     try:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
@@ -15,6 +14,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option, collect_options, option
+from sunder.harness.common.packages import make_install_command
 from sunder.harness.core.spec.transport import Transport
 from sunder.history.errors import DatabaseErrorClass
 from sunder.workloads.connection import Definite
@@ -313,6 +313,8 @@ def describe(problem: BaseException) -> str:
     ("KeyError: 'k1'", 'ValueError')
     """
     if isinstance(problem, ModuleNotFoundError) and problem.name:
-        return f"No module named {problem.name!r}: install its package with `{sys.executable} -m pip install PACKAGE`"
+        return (
+            f"No module named {problem.name!r}: install its package with `{make_install_command('PACKAGE')}`"
+        )
     text = " ".join(str(problem).split())[:200]
     return f"{type(problem).__name__}: {text}" if text else type(problem).__name__

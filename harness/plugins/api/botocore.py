@@ -9,6 +9,7 @@ from importlib import import_module
 from typing import Any, Literal, NotRequired, TypedDict, TypeVar, cast
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.packages import make_install_command
 from sunder.workloads.marks import NAMESPACE, operation
 
 Kind = TypeVar("Kind", bound=type)
@@ -37,7 +38,9 @@ def botocore_operations(
     try:
         session, spell = import_module("botocore.session").get_session(), import_module("botocore").xform_name
     except ModuleNotFoundError:
-        raise UsageError("operations from a description need botocore: run `pip install boto3`") from None
+        raise UsageError(
+            f"operations from a description need botocore: run `{make_install_command(extra='s3')}`"
+        ) from None
     if service not in session.get_available_services():
         raise refuse_unknown("service of botocore", service, session.get_available_services())
     model = session.get_service_model(service)

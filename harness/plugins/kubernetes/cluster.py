@@ -20,6 +20,7 @@ import msgspec
 import urllib3
 
 from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.packages import make_install_command
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.plugins.kubernetes import EVENT
 
@@ -90,7 +91,7 @@ class Cluster:
             import kubernetes  # pyright: ignore[reportMissingImports]  it is an extra
         except ModuleNotFoundError:
             raise UsageError(
-                "Kubernetes needs a Python package: run `pip install 'sunder-db[kubernetes]'`"
+                f"Kubernetes needs a Python package: run `{make_install_command(extra='kubernetes')}`"
             ) from None
         self._sdk = cast("Any", kubernetes)
         self._connect = import_module("kubernetes.stream").stream

@@ -6,11 +6,11 @@ import re
 import shutil
 import sys
 from collections.abc import Collection, Sequence
-from importlib import metadata
 from pathlib import Path
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.packages import list_requirements
 
 REQUIRED = ("httptools", "msgspec", "numpy", "uvloop", "xxhash")
 """The packages that the store imports."""
@@ -46,11 +46,9 @@ def requirements(packages: Collection[str] = REQUIRED, extra: str = "") -> list[
 
     The requirements contain the versions that sunder declares.
     """
-    # Build backends differ in the quotes of markers.
-    declared = [re.split(r"\s*;\s*", line.replace("'", '"')) for line in metadata.requires("sunder-db") or ()]
-    chosen = [line for line, *marker in declared if not marker and re.split(r"[^\w.-]", line)[0] in packages]
+    chosen = [line for line in list_requirements() if re.split(r"[^\w.-]", line)[0] in packages]
     assert len(chosen) == len(packages), (chosen, packages)
-    return sorted([*chosen, *(line for line, *marker in declared if marker == [f'extra == "{extra}"'])])
+    return sorted([*chosen, *(list_requirements(extra) if extra else ())])
 
 
 def packages_digest(python: str, machine: str) -> str:

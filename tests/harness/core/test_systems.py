@@ -708,7 +708,7 @@ def test_set_up_can_form_the_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_missing_driver_is_named_with_the_command_that_installs_it(tmp_path: Path) -> None:
     code = "import runpy, sys; sys.modules['kazoo'] = None; runpy.run_module('sunder', run_name='__main__')"
     ended = python("-c", code, "run", "--system", "zookeeper", at=tmp_path)
-    assert "pip install sunder-db[zookeeper]" in ended.stderr and "Traceback" not in ended.stderr
+    assert "-m pip install 'kazoo" in " ".join(ended.stderr.split()) and "Traceback" not in ended.stderr
 
 
 @pytest.mark.parametrize(
