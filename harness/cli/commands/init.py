@@ -2,6 +2,7 @@
 
 import re
 import shlex
+import shutil
 from importlib.resources import files
 from pathlib import Path
 from string import Template
@@ -9,9 +10,10 @@ from typing import NamedTuple
 
 import click
 
-from sunder.harness.cli.installation import pin_sunder
+from sunder.harness.cli.installation import WHEELS, make_wheel_command, pack_sunder
 from sunder.harness.cli.options import option, writing
-from sunder.harness.common import exits, screen
+from sunder.harness.common import exits, scratch, screen
+from sunder.harness.common.building import BuildFailed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.project.file import TODO
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE
@@ -28,11 +30,10 @@ class Toolchain(NamedTuple):
     """The step of the workflow that installs it. GitHub's machines have Rust and make already."""
 
 
-SETUP_GO = "      - uses: actions/setup-go@v5\n        with: {go-version-file: go.mod}\n"
+SETUP_GO = "      - uses: actions/setup-go@v7\n        with: {go-version-file: go.mod}\n"
 SETUP_JAVA = (
-    '      - uses: actions/setup-java@v4\n        with: {distribution: temurin, java-version: "25"}\n'
+    '      - uses: actions/setup-java@v6\n        with: {distribution: temurin, java-version: "25"}\n'
 )
-ALLOW_LOCKSTEP = "sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0   # for lockstep"
 
 TOOLCHAINS = {
     "go.mod": Toolchain("go build -o bin/ ./...", f"bin/{TODO}", setup=SETUP_GO),
@@ -47,6 +48,7 @@ COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-c
 CLIENTS = {"python": Path("sunder_client.py"), "go": Path(CLIENT_FOLDER, "main.go")}
 WALL_CLOCKS = "# tolerance: {excluded_faults: {clock: timestamps order the writes}}   # if wrong clocks may lose writes\n"
 WORKFLOW = Path(".github/workflows/sunder.yml")
+LOCKSTEP = "lockstep"
 
 
 class _Template(Template):
@@ -70,8 +72,8 @@ class _Template(Template):
 def init(language: str | None, no_compose: bool, conflicts: str | None) -> int:
     """Describe your database in sunder.yaml.
 
-    Run it in the top folder of your repository. It also writes a client to fill in, and a job for GitHub Actions. Existing
-    files are never overwritten.
+    Run it in the top folder of your repository. It also writes a client to fill in, a job for GitHub Actions, and the wheel
+    of sunder that this job installs. Existing files are never overwritten.
 
     \b
         sunder init
@@ -82,10 +84,10 @@ def init(language: str | None, no_compose: bool, conflicts: str | None) -> int:
         raise UsageError(f"{FILE} exists already: change it, and check it with `sunder try`")
     language = language or ("go" if Path("go.mod").exists() else "python")
     compose = "" if no_compose else next((each for each in COMPOSE_FILES if Path(each).exists()), "")
-    values, client = _guess_values(language, compose), CLIENTS[language]
+    values, client = _guess_values(language, compose, _choose_world()), CLIENTS[language]
     values |= _describe_replication(conflicts, client.suffix)
     if not WORKFLOW.exists():
-        values["sunder"] = pin_sunder(WORKFLOW.parent.parent)
+        _write_wheel(WORKFLOW.parent.parent)
     for path, template in (
         (client, f"{'leaderless' if conflicts else 'client'}{client.suffix}"),
         (WORKFLOW, "workflow.yml"),
@@ -107,8 +109,35 @@ def init(language: str | None, no_compose: bool, conflicts: str | None) -> int:
     return exits.VALID
 
 
-def _guess_values(language: str, compose: str) -> dict[str, str]:
-    """Returns the values for the templates, from the files of this folder and from what this machine can do."""
+def _choose_world() -> str:
+    """Returns the world for runs on this machine. The workflow has its own, because it runs on another machine."""
+    if not (reason := WORLDS[LOCKSTEP].why_unavailable()):
+        return LOCKSTEP
+    screen.note(
+        f"{FILE} gets `world: {Docker.name}`, and only the workflow uses {LOCKSTEP}, which cannot run here: {reason}"
+    )
+    return Docker.name
+
+
+def _write_wheel(folder: Path) -> None:
+    """Packs sunder for the workflow. If that fails, says how to do it later, because the other files work without it."""
+    if kept := next(folder.glob(WHEELS), None):
+        screen.out(f"kept     {kept}")
+        return
+    with scratch.folder("wheel") as empty, writing(folder):
+        try:
+            wheel = pack_sunder(empty)
+        except BuildFailed:
+            command = make_wheel_command(folder)
+            screen.note(f"sunder could not pack itself: run `{command}` before you use the workflow")
+            return
+        folder.mkdir(exist_ok=True)
+        shutil.move(wheel, folder)
+    screen.out(f"wrote    {folder / wheel.name}   (commit it too: the workflow installs it)")
+
+
+def _guess_values(language: str, compose: str, world: str) -> dict[str, str]:
+    """Returns the values for the templates, from the files of this folder."""
     tools = next((each for name, each in TOOLCHAINS.items() if Path(name).exists()), Toolchain("", TODO))
     steps = [] if compose else [tools.build]  # Compose builds its images itself
     if language == "go" and steps != [TOOLCHAINS["go.mod"].build]:
@@ -118,10 +147,6 @@ def _guess_values(language: str, compose: str) -> dict[str, str]:
         steps += [f"(cd {shlex.quote(str(each))} && go build -o ../../bin/)" for each in modules]
     build = " && ".join(filter(None, steps))
     name = "-".join(re.findall("[a-z][a-z0-9]*", Path.cwd().name.lower())) or "db"
-    exact = (
-        each for each in WORLDS.values() if each.confirmed_in == Docker.name and not each.why_unavailable()
-    )
-    world = next(exact, Docker)
     start = tools.runner + ("" if "/" in tools.program else "./") + tools.program
     setup = tools.setup
     if language == "go" and setup != SETUP_GO:
@@ -135,11 +160,10 @@ def _guess_values(language: str, compose: str) -> dict[str, str]:
         "nodes": _fill(
             "compose.yaml" if compose else "program.yaml", compose=compose, program=tools.program, start=start
         ),
-        "world": world.name,
-        "faults": "partition, kill, pause" + ("" if compose and world is Docker else ", power"),
+        "world": world,
+        "faults": "partition, kill, pause" + ("" if compose and world == Docker.name else ", power"),
         "http": _fill("http.go"),
         "tools": setup,
-        "prepare": "sunder image" if world is Docker else ALLOW_LOCKSTEP,
     }
 
 

@@ -31,7 +31,7 @@ class Actions:
     """Performs the steps of the workflow that run sunder or use a cache, as GitHub does."""
 
     def __init__(self, folder: Path, project: Project) -> None:
-        workflow = yaml.safe_load(_fill("workflow.yml", tools="", sunder="x", prepare="x", world="lockstep"))
+        workflow = yaml.safe_load(_fill("workflow.yml", tools=""))
         self.steps = [each for each in workflow["jobs"]["sunder"]["steps"] if RUNS_AT_NIGHT[each.get("if")]]
         self.folder, self.project = folder, project
         self.caches = list[tuple[str, Path]]()

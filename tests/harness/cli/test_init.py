@@ -1,22 +1,20 @@
 """`sunder init` writes files that work once their gaps are filled."""
 
-import json
-import os
 import re
 import runpy
 import shutil
 import subprocess
-import sys
 from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 from threading import Thread
 
 import pytest
 import yaml
-from commands import ROOT, environment, printed, python, refused
+from commands import ROOT, printed, python, refused
 
 from sunder import Node
 from sunder.harness.cli.commands.init import CLIENTS
+from sunder.harness.config.registry import WORLDS
 
 EXAMPLE = ROOT / "examples/go-store"
 WORKFLOW = ".github/workflows/sunder.yml"
@@ -45,13 +43,14 @@ HTTPServer(("", 8000), Handler).serve_forever()
 
 
 @pytest.fixture(autouse=True)
-def origin(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The file in which pip has noted where sunder came from."""
-    (folder := tmp_path_factory.mktemp("site") / "sunder_db-1.dist-info").mkdir()
-    monkeypatch.setattr(sys, "path", [str(folder.parent), *sys.path])
-    noted = {"url": "https://example.org/sunder", "vcs_info": {"vcs": "git", "commit_id": "1f2e"}}
-    (folder / "direct_url.json").write_text(json.dumps(noted))
-    return folder / "direct_url.json"
+def quick_wheel(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A real wheel takes seconds. test_init_workflow.py builds and installs it."""
+
+    def pack(folder: Path) -> Path:
+        (wheel := folder / "sunder_db-1-py3-none-any.whl").touch()
+        return wheel
+
+    monkeypatch.setattr("sunder.harness.cli.commands.init.pack_sunder", pack)
 
 
 @pytest.mark.parametrize(
@@ -70,16 +69,48 @@ def test_it_guesses_from_the_files_of_the_repository(
     Path(present).touch()
     printed(["init"])
     assert yaml.safe_load(Path("sunder.yaml").read_text())[key] == value
-    assert "pip install git+https://example.org/sunder@1f2e " in Path(WORKFLOW).read_text()
+    [wheels] = re.findall(r"pip install (\S+)", Path(WORKFLOW).read_text())
+    assert len([*Path().glob(wheels)]) == 1
     assert ("setup-java" in Path(WORKFLOW).read_text()) == (present == "pom.xml")
     assert "line 5: `port` still has a TODO" in refused(["run"])
 
 
-@pytest.mark.slow
-def test_sunder_packs_itself_if_it_comes_from_a_checkout(workdir: Path, origin: Path) -> None:
-    origin.write_text(json.dumps({"url": ROOT.as_uri(), "dir_info": {}}))
+def test_the_example_has_the_workflow_of_today(workdir: Path) -> None:
+    Path("go.mod").touch()
     printed(["init"])
-    assert [*Path(".github").glob("sunder_db-*.whl")]
+    assert Path(WORKFLOW).read_text() == (EXAMPLE / WORKFLOW).read_text()
+
+
+def test_the_workflow_uses_lockstep_although_this_machine_cannot(
+    workdir: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(WORLDS["lockstep"], "why_unavailable", lambda: "this is a Mac")
+    assert "only the workflow uses lockstep, which cannot run here: this is a Mac" in " ".join(
+        printed(["init"]).err.split()
+    )
+    assert yaml.safe_load(Path("sunder.yaml").read_text())["defaults"]["world"] == "docker"
+    assert re.findall(r"run: sunder campaign --world (\w+)", Path(WORKFLOW).read_text()) == ["lockstep"] * 2
+
+
+def test_all_workflows_name_one_version_of_each_action(workdir: Path) -> None:
+    Path("pom.xml").touch()
+    printed(["init", "--language", "go"])
+    texts = [each.read_text() for each in (Path(WORKFLOW), *ROOT.glob(".github/workflows/*"))]
+    assert {each for text in texts for each in re.findall(r"uses: actions/([\w-]+)\S*@v(\d+)", text)} == {
+        ("cache", "6"),
+        ("checkout", "7"),
+        ("setup-go", "7"),
+        ("setup-java", "6"),
+        ("setup-python", "7"),
+        ("upload-artifact", "7"),
+    }
+
+
+def test_a_wheel_that_exists_is_kept(workdir: Path) -> None:
+    Path(".github").mkdir()
+    Path(".github/sunder_db-0-py3-none-any.whl").touch()
+    printed(["init"])
+    assert [each.name for each in Path(".github").glob("*.whl")] == ["sunder_db-0-py3-none-any.whl"]
 
 
 @pytest.mark.parametrize("language", ["python", "go"])
@@ -159,56 +190,11 @@ def test_the_files_test_a_database(workdir: Path, language: str, client: str, ol
 
 @pytest.mark.nightly
 @pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
+@pytest.mark.parametrize("language", ["python", "go"])
 @pytest.mark.parametrize(
-    "present", ["go.mod", "Cargo.toml", "pom.xml", "gradlew", "Makefile", "compose.yaml"]
+    "present", ["go.mod", "Cargo.toml", "pom.xml", "gradlew", "Makefile", "compose.yaml", "server.py"]
 )
-def test_the_workflow_passes_actionlint(workdir: Path, present: str) -> None:
+def test_the_workflows_pass_actionlint(workdir: Path, present: str, language: str) -> None:
     Path(present).touch()
-    printed(["init"])
-    subprocess.run(["actionlint", WORKFLOW], check=True)
-
-
-@pytest.mark.nightly
-def test_the_commands_of_the_workflow_pass_in_a_fresh_clone(
-    workdir: Path, origin: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Only the dependencies of sunder and the setting that needs root come from this machine."""
-    subprocess.run(["git", "checkout-index", "--all", f"--prefix={workdir}/source/"], cwd=ROOT, check=True)
-    origin.write_text(json.dumps({"url": (workdir / "source").as_uri()}))
-    left_out = shutil.ignore_patterns("bin", "runs", ".github", "sunder.yaml")
-    monkeypatch.chdir(shutil.copytree(EXAMPLE, workdir / "kv", ignore=left_out))
-    printed(["init"])
-    assert Path(WORKFLOW).read_text() == (EXAMPLE / WORKFLOW).read_text()
-    described = (EXAMPLE / "sunder.yaml").read_text().partition("nightly:")[0]
-    short = "{seeds: 1, budget: 20m, defaults: {time: 3s, nemesis: kill}}"
-    Path("sunder.yaml").write_text(f"{described}nightly: {short}\npull_request: {short}")
-    steps = yaml.safe_load(Path(WORKFLOW).read_text())["jobs"]["sunder"]["steps"]
-    script = [
-        "git init -q -b main; git add .; git -c user.name=bea -c user.email=bea commit -qm Begin",
-        "git clone -q . ../clone; cd ../clone; rm -rf ../source",
-        "sudo() { :; }",
-        *(each["run"] for each in steps if "run" in each),
-    ]
-    site, summary = str(workdir / "site"), workdir / "summary.md"
-    variables = environment(
-        PIP_TARGET=site,
-        PIP_NO_DEPS="1",
-        PYTHONPATH=site,
-        PATH=f"{site}/bin:{Path(sys.executable).parent}:{os.environ['PATH']}",
-        GITHUB_BASE_REF="main",
-        GITHUB_STEP_SUMMARY=str(summary),
-    )
-    subprocess.run(["bash", "-exc", "\n".join(script)], env=variables, check=True)
-    assert "kv" in summary.read_text()
-
-
-@pytest.mark.parametrize(
-    "url", ["https://hush@example.org/sunder.zip", "https://example.org/sunder.zip?token=hush"]
-)
-def test_a_secret_of_the_installation_stays_out_of_the_workflow(
-    workdir: Path, origin: Path, monkeypatch: pytest.MonkeyPatch, url: str
-) -> None:
-    origin.write_text(json.dumps({"url": url}))
-    monkeypatch.setattr("sunder.harness.cli.installation.run_build", lambda *_: None)
-    printed(["init"])
-    assert "hush" not in (workdir / WORKFLOW).read_text()
+    printed(["init", "--language", language])
+    subprocess.run(["actionlint", WORKFLOW, *ROOT.glob(".github/workflows/*")], check=True)
