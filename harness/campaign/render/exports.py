@@ -13,9 +13,8 @@ from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.records import Regression, Totals
-from sunder.harness.campaign.render import regressions, text
+from sunder.harness.campaign.render import regressions, text, webhook
 from sunder.harness.campaign.triage import Longest, Summary
-from sunder.harness.common.wording import cut
 from sunder.harness.judging import run_files
 
 JSON = "summary.json"
@@ -34,8 +33,7 @@ def body(s: Summary, page: str, reported: Collection[str]) -> dict[str, Any]:
         job = {"job": longest.job.configuration, "seed": longest.job.settings.seed}
         return {"system": longest.system, kind: longest.kind, "seconds": longest.seconds, **job}
 
-    sentences = text.inert(" ".join((text.text(s), *text.list_findings(s))))
-    said = cut(" ".join(filter(None, (sentences, page))), text.TEXT_MAX)
+    said = webhook.make_message(" ".join((text.text(s), *text.list_findings(s))), page)
     return {
         "text": said,
         "content": said,
