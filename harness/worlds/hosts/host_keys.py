@@ -4,6 +4,7 @@ import base64
 import threading
 import time
 from collections.abc import Iterator
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -69,7 +70,7 @@ class HostKeys:
             raise UntrustedKey(f"{described} is revoked in {file}: give the host a new key.")
         problem = ""
         if certificate and any((line.marker, line.key) == (AUTHORITY, authority) for line in self._all):
-            problem = _find_problem(certificate, host.login.host_key_alias or host.address)
+            problem = _find_problem(certificate, host)
             if not problem:
                 return
         known = self._keys(self._lines)
@@ -156,12 +157,27 @@ def format_key(key: serialization.SSHCertPublicKeyTypes) -> str:
     return key.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH).decode()
 
 
-def _find_problem(certificate: serialization.SSHCertificate, name: str) -> str:
-    """Returns why a certificate does not identify the host with this name, or ""."""
+def _find_problem(certificate: serialization.SSHCertificate, host: Host) -> str:
+    """Returns why a certificate does not identify the host, or "". The rules are those of OpenSSH 10.3 and later."""
+    name = host.login.host_key_alias or host.address
     if certificate.type != serialization.SSHCertificateType.HOST or certificate.critical_options:
         return "is not for a host"
-    if certificate.valid_principals and name.encode() not in certificate.valid_principals:
+    # Only * and ? are special in a principal. A certificate without principals names no host.
+    patterns = (each.replace(b"[", b"[[]") for each in certificate.valid_principals)
+    if not any(fnmatchcase(name.encode(), each) for each in patterns):
         return f"does not name {name}"
+    if (algorithm := _read_signature_algorithm(certificate)) not in host.login.authority_algorithms:
+        return f"is signed with {algorithm}, which CASignatureAlgorithms does not allow"
     if time.time() < certificate.valid_after:
         return "is not valid yet"
     return "has expired" if time.time() >= certificate.valid_before else ""
+
+
+def _read_signature_algorithm(certificate: serialization.SSHCertificate) -> str:
+    """The signature follows the authority's key, and begins with this name. cryptography does not show it."""
+    whole, authority = (
+        base64.b64decode(each.split()[1])
+        for each in (certificate.public_bytes().decode(), format_key(certificate.signature_key()))
+    )
+    signature = paramiko.Message(whole.rpartition(authority)[2]).get_binary()
+    return paramiko.Message(signature).get_text()

@@ -5,6 +5,7 @@ import ipaddress
 import os
 import re
 import socket
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -93,18 +94,22 @@ def read_hosts(path: Path) -> tuple[Host, ...]:
     entries: object = shared.pop("hosts", None)
     if not isinstance(entries, list) or not entries:
         raise UsageError(f"{path} names no hosts: write a list of addresses, such as `{EXAMPLE}`")
-    hosts = tuple(
-        _host(path, number, entry, shared)
+    hosts = {
+        number: _host(path, number, entry, shared)
         for number, entry in enumerate(cast("list[object]", entries), start=1)
+    }
+    routes = Counter((host.address, host.port, host.proxy) for host in hosts.values())
+    for (address, port, _), times in routes.items():
+        if times > 1:
+            raise UsageError(
+                f"{path} has port {port} of the address {address} twice: each host runs one node, so list it once"
+            )
+    # Hosts may share an address, but messages must tell them apart.
+    names = Counter(host.called for host in hosts.values())
+    return tuple(
+        replace(host, name=f"host {number}") if names[host.called] > 1 else host
+        for number, host in hosts.items()
     )
-    for what in ("address", "name"):
-        values = [getattr(host, what) for host in hosts if getattr(host, what)]
-        for value in values:
-            if values.count(value) > 1:
-                raise UsageError(
-                    f"{path} has the {what} {value} twice: each host runs one node, so list it once"
-                )
-    return hosts
 
 
 def assign(hosts: tuple[Host, ...], nodes: Iterable[str], path: str) -> dict[str, Host]:
@@ -181,7 +186,8 @@ def _check_address(host: Host) -> None:
         found = socket.getaddrinfo(host.address, host.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         raise _no_such_host(host.address) from None
-    if any(has_address(str(place[0])) for *_, place in found):
+    # Another port may be forwarded to a virtual machine. `inspect_host` finds out where it leads.
+    if host.port == 22 and any(has_address(str(place[0])) for *_, place in found):
         raise UsageError(
             f"{host.address} is this machine, and faults would disturb sunder itself: use another host"
         )

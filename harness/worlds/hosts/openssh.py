@@ -32,6 +32,8 @@ class Login:
     """New keys are added to the first file."""
     revoked_keys_file: str = ""
     host_key_alias: str = ""
+    authority_algorithms: tuple[str, ...] = ("ssh-ed25519", "rsa-sha2-256", "rsa-sha2-512")
+    """The algorithms with which a host's certificate may be signed."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -88,6 +90,7 @@ def resolve(name: str, *, port: int | None, user: str | None, jump: str | None) 
             known_hosts_files=tuple(os.devnull if path == "none" else expand(path) for path in known),
             revoked_keys_file="" if revoked == "none" else expand(revoked),
             host_key_alias=setting.get("hostkeyalias", ""),
+            authority_algorithms=tuple(setting["casignaturealgorithms"].split(",")),
         ),
     )
 

@@ -57,6 +57,8 @@ class Hosts(Provider):
         """Reserves all hosts. Raises NodeProblem if this fails."""
         self._folder.mkdir(parents=True, exist_ok=True)
         self._shells = {node: HostShell(host, self.run_id) for node, host in self._hosts.items()}
+        await concurrently(self._inspect(node) for node in self._hosts)
+        reservations.check_addresses((host, self._facts[node]) for node, host in self._hosts.items())
         await concurrently(self._reserve(node) for node in self._hosts)
         return {node: self._facts[node].address for node in self._hosts}
 
@@ -111,9 +113,11 @@ class Hosts(Provider):
                 LEASE_S,
             )
 
+    async def _inspect(self, node: str) -> None:
+        self._facts[node] = await reservations.inspect_host(self._shells[node], self._packages)
+
     async def _reserve(self, node: str) -> None:
-        host, shell = self._hosts[node], self._shells[node]
-        facts = self._facts[node] = await reservations.inspect_host(shell, self._packages)
+        host, shell, facts = self._hosts[node], self._shells[node], self._facts[node]
         # Add the host to the list before reserving it, so that `release` frees it even if the reservation is
         # interrupted.
         self._reserved[node] = host

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
+import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any
@@ -25,6 +27,9 @@ for each in python3 iptables ss; do command -v $each >/dev/null || echo $each; d
 command -v dpkg-query >/dev/null || exit
 for each in {}; do dpkg-query -W -f '${{Status}}' $each 2>/dev/null | grep -q '^install ok' || echo $each; done"""
 """Prints the programs and Debian packages that a host lacks. Without dpkg, the packages cannot be checked."""
+
+NETWORK = "cat /proc/sys/kernel/random/boot_id; readlink /proc/self/ns/net"
+"""Prints what `_identify_own_network` returns on this machine."""
 
 
 class Reservation(msgspec.Struct, frozen=True):
@@ -62,10 +67,16 @@ class Facts(msgspec.Struct, frozen=True):
 async def inspect_host(shell: HostShell, packages: Iterable[str] = ()) -> Facts:
     """Examines a host. Raises NodeProblem if it cannot run a node."""
     host = shell.host
+    if (await shell.run(NETWORK)).output.split() == _identify_own_network():
+        raise NodeProblem(
+            f"Port {host.port} of {host.called} leads to this machine, and faults would disturb sunder itself: use another host."
+        )
     missing = (await shell.run(MISSING.format(shlex.join(packages)))).output.split()
     if missing:
         raise NodeProblem(f"{host.called} lacks {', '.join(missing)}: install it there (apt-get install).")
-    answer = await _agent(shell, "inspect", host.cluster_address or host.address)
+    # Every host has the addresses of the loopback interface, but the others cannot reach it there.
+    usual = "" if host.address.startswith("127.") else host.address
+    answer = await _agent(shell, "inspect", host.cluster_address or usual)
     facts = msgspec.convert({**answer, "mark": answer["mark"] or None}, Facts)
     if not facts.root:
         raise NodeProblem(f"{host.called}: {host.user} is not root. Set `sudo: true`, or log in as root.")
@@ -78,6 +89,24 @@ async def inspect_host(shell: HostShell, packages: Iterable[str] = ()) -> Facts:
             f"{host.called} has no IPv4 address, but partitions need one: assign one to the interface that connects the hosts."
         )
     return facts
+
+
+def _identify_own_network() -> list[str] | None:
+    """Returns the boot and the network namespace of this process, or None if this is not Linux."""
+    if sys.platform != "linux":
+        return None
+    return [Path("/proc/sys/kernel/random/boot_id").read_text().strip(), os.readlink("/proc/self/ns/net")]
+
+
+def check_addresses(inspected: Iterable[tuple[Host, Facts]]) -> None:
+    """Raises NodeProblem unless each host has an address of its own for the others."""
+    owners: dict[str, Host] = {}
+    for host, facts in inspected:
+        if (other := owners.setdefault(facts.address, host)) is not host:
+            raise NodeProblem(
+                f"{other.called} and {host.called} both have the address {facts.address}. If they are one machine, list it "
+                "once. Otherwise, give each the `cluster_address` at which the other hosts reach it."
+            )
 
 
 async def reserve_host(shell: HostShell, run: str, facts: Facts) -> list[str]:

@@ -141,6 +141,14 @@ def test_a_password_must_be_in_the_environment() -> None:
         host.password({})
 
 
+def test_hosts_may_share_an_address(tmp_path: Path) -> None:
+    routes = ("port: 22", "port: 2222", "jump: east", "jump: west, name: far")
+    hosts = read(tmp_path, "hosts:\n" + "".join(f"- {{address: 10.0.0.1, {each}}}\n" for each in routes))
+    assert [each.called for each in hosts] == [
+        f"{name} (10.0.0.1)" for name in ("host 1", "host 2", "host 3", "far")
+    ]
+
+
 def test_more_nodes_than_hosts_are_rejected() -> None:
     two = (Host(address="10.0.0.1"), Host(address="10.0.0.2"))
     assert list(inventory.assign(two, ("n1",), "f")) == ["n1"]

@@ -1,6 +1,7 @@
 """sunder logs in where `ssh db1` does, and nowhere else. Each test has a real sshd, in namespaces of its own."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -10,6 +11,8 @@ import pytest
 from commands import environment
 
 SSHD = shutil.which("sshd", path=f"{os.environ['PATH']}:/usr/sbin")
+RECENT_SSH = SSHD and shutil.which("ssh", path=os.path.dirname(os.path.realpath(SSHD)))
+"""The client beside the server judges certificates, whose rules have changed in OpenSSH 10.3. It may not read /etc/ssh."""
 pytestmark = [
     pytest.mark.nightly,
     pytest.mark.skipif(os.geteuid() != 0 or not SSHD, reason="needs root and OpenSSH's sshd"),
@@ -31,7 +34,7 @@ lock() { ssh-keygen -q -p -P '' -N secret -f "$1" >/dev/null; }
 agent() { eval "$(ssh-agent -s -a /run/agent)" >/dev/null; ssh-add -q "$@"; }
 strangers() { for n in 1 2 3 4 5 6 7; do key "stranger$n"; done; }
 certify() { ssh-keygen -q -s ca -I db1 "$@" host.pub; server "HostCertificate $PWD/host-cert.pub"; }
-authority() { key ca; knows '@cert-authority 10.99.*' ca; }
+authority() { key ca "$@"; knows '@cert-authority 10.99.*' ca; }
 key host; key id; key other; cp id.pub authorized; knows 10.99.0.2 host; hosts
 config 'Host db1' 'HostName 10.99.0.2'
 server "HostKey $PWD/host" "AuthorizedKeysFile $PWD/authorized" "PidFile $PWD/sshd.pid" 'StrictModes no' 'Port 22' 'Port 2222'
@@ -40,7 +43,7 @@ AFTER = r"""
 ip netns exec far "$SSHD" -f "$PWD/sshd_config" -E "$PWD/sshd.log"
 until [ -s sshd.pid ]; do sleep 0.02; done
 PATH=${SUNDER_PATH:-$PATH} "$PYTHON" -W error -c "$LOG_IN"
-ssh -o BatchMode=yes db1 echo ssh is in 2>/dev/null || true
+"$SSH" -o BatchMode=yes db1 echo ssh is in 2>/dev/null || true
 """
 LOG_IN = """
 from pathlib import Path
@@ -57,8 +60,14 @@ USER_CERTIFICATE = 'key ca; ssh-keygen -q -s ca -I me -n root id.pub; : >authori
 
 def log_in(folder: Path, scene: str) -> str:
     """Returns what sunder and ssh print. The end of the PID namespace ends all processes of the scene."""
+    client = RECENT_SSH if RECENT_SSH and "certify" in scene else "ssh"
     variables = environment(
-        HOME=str(folder), SSHD=str(SSHD), PYTHON=sys.executable, LOG_IN=LOG_IN, SHELL="/bin/sh"
+        HOME=str(folder),
+        SSHD=str(SSHD),
+        SSH=client,
+        PYTHON=sys.executable,
+        LOG_IN=LOG_IN,
+        SHELL="/bin/sh",
     )
     variables.pop("SSH_AUTH_SOCK", None)
     variables["PATH"] += ":/usr/sbin:/sbin"
@@ -106,6 +115,15 @@ ACCEPTED = {
     "only one known key of two": f'{ID} key rsa -t rsa -b 2048; server "HostKey $PWD/rsa"; knows 10.99.0.2 rsa',
     "a certificate authority": f"{ID} authority; certify -h -n 10.99.0.2",
     "a certificate authority and another port": f"{ID} authority; certify -h -n 10.99.0.2; config 'Port 2222'",
+    "a wildcard in a principal": f"{ID} authority; certify -h -n 'other,10.99.*'",
+    "a question mark in a principal": f"{ID} authority; certify -h -n '10.99.0.?'",
+    "a wildcard for an alias in capitals": (
+        f"{ID} key ca; knows '@cert-authority *.lab' ca; certify -h -n '*.lab'; config 'HostKeyAlias DB.Lab'"
+    ),
+    "a known key with a certificate without principals": (
+        f'{ID} authority; certify -h; echo "10.99.0.2 $(cat host.pub)" >>.ssh/known_hosts'
+    ),
+    "an authority with an RSA key": f"{ID} authority -t rsa -b 2048; certify -h -n 10.99.0.2",
     "a certificate for an RSA key": f"{ID} rm host host.pub; key host -t rsa -b 2048; authority; certify -h -n 10.99.0.2",
     "a known key with an expired certificate": (
         f'{ID} authority; certify -h -n 10.99.0.2 -V -2d:-1d; echo "10.99.0.2 $(cat host.pub)" >>.ssh/known_hosts'
@@ -138,6 +156,20 @@ REFUSED = {
     ),
     "the authority's own key": ("knows '@cert-authority *' host", "is not in "),
     "a certificate for another host": ("authority; certify -h -n 10.99.0.3", "does not name 10.99.0.2"),
+    "a certificate without principals": ("authority; certify -h", "does not name 10.99.0.2"),
+    "a wildcard for other hosts": (
+        "authority; certify -h -n '10.98.*,10.99.0.2?'",
+        "does not name 10.99.0.2",
+    ),
+    "brackets in a principal": ("authority; certify -h -n '10.99.0.[2]'", "does not name 10.99.0.2"),
+    "a signature with SHA-1": (
+        "authority -t rsa -b 2048; certify -h -n 10.99.0.2 -t ssh-rsa",
+        "is signed with ssh-rsa",
+    ),
+    "a signature that the configuration forbids": (
+        "authority; certify -h -n 10.99.0.2; config 'CASignatureAlgorithms rsa-sha2-512'",
+        "is signed with ssh-ed25519",
+    ),
     "an expired certificate": ("authority; certify -h -n 10.99.0.2 -V -2d:-1d", "has expired"),
     "a future certificate": ("authority; certify -h -n 10.99.0.2 -V +1d:+2d", "is not valid yet"),
     "a key that the host does not know": ("cp other.pub authorized", "rejected the login of root (tried "),
@@ -153,6 +185,46 @@ def test_sunder_stays_out_where_ssh_does(tmp_path: Path, name: str) -> None:
     assert message in printed
     assert " is in\n" not in printed
     assert "Accepted" not in (tmp_path / "sshd.log").read_text()
+
+
+FORWARDED = r"""
+ip netns add farther; ip link add nearer type veth peer name far netns farther
+ip addr add 10.98.0.1/24 dev nearer; ip link set nearer up
+for command in 'addr add 10.98.0.2/24 dev far' 'link set far up' 'link set lo up' 'route add default via 10.98.0.1'; do
+  ip -n farther $command
+done
+ip -n far route add default via 10.99.0.1
+serve() { name=$1; shift; "$@" "$SSHD" -f "$PWD/sshd_config" -o "PidFile $PWD/$name.pid"; until [ -s $name.pid ]; do sleep 0.02; done; }
+forward() { ssh -fN -i id -o StrictHostKeyChecking=no -L "$1:$2:22" root@127.0.0.1 >/dev/null 2>&1; }
+serve own env; serve farther ip netns exec farther
+forward 2201 10.99.0.2; forward 2202 10.98.0.2; forward 2203 10.99.0.2
+ports() { printf '%s\n' 'key: id' 'address: 127.0.0.1' "hosts: [{port: $1}, {port: $2}]" >hosts.yaml; }
+LOG_IN='
+from pathlib import Path
+from sunder.harness.worlds.hosts import inventory, reservations, shell
+hosts = inventory.read_hosts(Path("hosts.yaml"))
+found = shell.on_each(hosts, reservations.inspect_host)
+print(*(getattr(each, "address", each) for each in found))
+try:
+    reservations.check_addresses(each for each in zip(hosts, found) if hasattr(each[1], "address"))
+except Exception as problem:
+    print(problem)
+'
+"""
+"""Ports of the loopback interface that lead to two other hosts, as with virtual machines. Port 2222 stays on this one."""
+
+
+@pytest.mark.parametrize(
+    ("ports", "said"),
+    [
+        ("2201 2202", "10.99.0.2 10.98.0.2"),
+        ("2201 2203", "10.99.0.2 10.99.0.2\nhost 1 .* and host 2 .* both have the address 10.99.0.2.*"),
+        ("2201 2222", "10.99.0.2 Port 2222 of host 2 .* leads to this machine.*"),
+    ],
+    ids=["two hosts", "one host twice", "this machine"],
+)
+def test_each_port_of_one_address_must_lead_to_another_host(tmp_path: Path, ports: str, said: str) -> None:
+    assert re.fullmatch(said, log_in(tmp_path, f"{FORWARDED} ports {ports}").strip())
 
 
 def test_only_the_hosts_file_can_allow_an_unknown_key(tmp_path: Path) -> None:
