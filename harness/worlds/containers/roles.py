@@ -76,26 +76,55 @@ def choose_roles(project: Project, port: int, named: Sequence[str] = ()) -> dict
             unclear += group
         roles |= dict.fromkeys(group, role)
     if NODE not in roles.values():
-        example = max(
-            groups.values(),
-            key=lambda group: (not _has_word(BACKENDS, group[0]), len(group)),
-            default=[*services],
-        )
-        raise _ask(
-            f"which of the services {', '.join(services)} are the nodes that clients use", example, NODE
-        )
+        candidates = _list_candidates(services, [*groups.values()] or [[name] for name in services], port)
+        question = f"which of the services {', '.join(services)} are the nodes that clients use"
+        raise _ask(question, [dict.fromkeys(each, NODE) for each in candidates])
     if unclear and not is_named:
-        raise _ask(f"whether faults should hit {' and '.join(unclear)}", unclear, OTHER)
+        # Once the user names a node, sunder guesses no other. So this answer must name them all.
+        as_nodes = dict.fromkeys([*serving[0], *unclear], NODE)
+        answers = [dict.fromkeys(unclear, OTHER), dict.fromkeys(unclear, SUPPORT), as_nodes]
+        is_alike = {_image(services[name]) for name in unclear} <= {
+            _image(services[name]) for name in serving[0]
+        }
+        raise _ask(
+            f"whether faults should hit {' and '.join(unclear)}", answers[::-1] if is_alike else answers
+        )
     roles = {name: roles[name] for name in services}
     find_network(project, roles)
     return roles
 
 
-def _ask(question: str, example: Sequence[str], role: str) -> UsageError:
+def _ask(question: str, answers: Sequence[Mapping[str, str]]) -> UsageError:
+    """`answers` are the roles that the user may mean, the most likely first."""
+    flags = (f"--set roles={','.join(f'{name}={role}' for name, role in each.items())}" for each in answers)
     return UsageError(
-        f"sunder cannot tell {question}: name the roles, for example with --set roles={','.join(f'{n}={role}' for n in example)} "
+        f"sunder cannot tell {question}: name the roles, for example with {' or '.join(flags)} "
         f"({'; '.join(f'{name}: {gets}' for name, gets in ROLES.items())})"
     )
+
+
+def _list_candidates(services: Mapping[str, Service], groups: list[list[str]], port: int) -> list[list[str]]:
+    """Returns the sets of services that may be the nodes, the most likely first. A proxy only stands in front of them."""
+
+    def is_like(known: re.Pattern[str], group: list[str]) -> bool:
+        return _has_word(known, group[0], _image(services[group[0]]))
+
+    servers = [group for group in groups if not is_like(PROXIES, group)] or groups
+    # Names such as `east` and `west` form no group, but the clients' port or a common image shows that they are peers.
+    peers: dict[str, list[str]] = {}
+    for group in servers:
+        first = services[group[0]]
+        if _opens_port(services, group, port):
+            sign = "the port"
+        else:
+            sign = group[0] if is_like(BACKENDS, group) else json.dumps([_image(first), first.get("build")])
+        peers.setdefault(sign, []).extend(group)
+    found = sorted(
+        peers.values(),
+        key=lambda each: (not _opens_port(services, each, port), is_like(BACKENDS, each), -len(each)),
+    )
+    likely = [each for each in found if not is_like(BACKENDS, each)]
+    return [*found, [name for each in likely for name in each]] if len(likely) > 1 else found
 
 
 def _read_roles(project: Project, named: Sequence[str]) -> dict[str, str]:
@@ -124,16 +153,23 @@ def _find_serving_groups(
     """Returns the group that clients connect to, or none if it is not clear."""
     if len(groups) == 1 or not port:
         return groups if len(groups) == 1 else []
-    number = re.compile(rf"(?<![\d.]){port}(?![\d.])")
-
-    def opens_port(service: Service) -> bool:
-        ports = [each["target"] for each in service.get("ports", ())]
-        return bool(number.search(json.dumps([ports, service.get("expose"), service.get("healthcheck")])))
-
-    found = [group for group in groups if any(opens_port(services[name]) for name in group)]
+    found = [group for group in groups if _opens_port(services, group, port)]
     # Clients could use a proxy or the nodes behind it, and only the user knows which of them is meant.
     is_clear = len(found) == 1 and not _has_word(PROXIES, found[0][0], _image(services[found[0][0]]))
     return found if is_clear else []
+
+
+def _opens_port(services: Mapping[str, Service], group: Sequence[str], port: int) -> bool:
+    """Whether a service of the group publishes or exposes the port, or uses it in its health check."""
+    signs = [
+        (
+            [each["target"] for each in service.get("ports", ())],
+            service.get("expose"),
+            service.get("healthcheck"),
+        )
+        for service in (services[name] for name in group)
+    ]
+    return bool(port and re.search(rf"(?<![\d.]){port}(?![\d.])", json.dumps(signs)))
 
 
 def _words(name: str) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import socket
 from contextlib import closing
 from pathlib import Path
@@ -137,6 +138,27 @@ def test_a_service_whose_end_another_one_awaits_gets_no_faults() -> None:
 def test_sunder_asks_if_the_roles_are_not_clear(services: str, question: str) -> None:
     with pytest.raises(UsageError, match=question):
         list_roles(project_of(services))
+
+
+@pytest.mark.parametrize(
+    ("services", "nodes"),
+    [
+        ("lb@nginx:5432 store@db", ["store"]),
+        ("front1,front2,front3@haproxy:5432 pg1,pg2@db", ["pg1 pg2"]),
+        ("east,west@db:5432", ["east west"]),
+        ("east@old:5432 west@new:5432 gate@envoy:5432", ["east west"]),
+        ("east,west@db lb@haproxy:5432", ["east west"]),
+        ("red@red blue@blue", ["red", "blue", "red blue"]),
+        ("meta1,meta2,meta3@etcd store@db", ["store", "meta1 meta2 meta3"]),
+        ("east@db:5432 west@db", ["east west", "east", "east"]),
+        ("db1,db2@db:5432 magic@wand", ["db1 db2", "db1 db2", "db1 db2 magic"]),
+    ],
+)
+def test_each_answer_that_the_question_offers_settles_the_roles(services: str, nodes: list[str]) -> None:
+    with pytest.raises(UsageError) as question:
+        list_roles(project := project_of(services))
+    answers = re.findall(r"--set roles=(\S+)", str(question.value))
+    assert [list_roles(project, *each.split(","))[0] for each in answers] == nodes
 
 
 def test_the_user_names_the_nodes() -> None:
