@@ -45,6 +45,9 @@ PROGRESS = re.compile(r"(?m)^(tests/\S+::.*|.* PASSED .*)\n")
 
 SLOWEST = 15
 
+SUNDER = "sunder"
+"""What every part needs: sunder itself, with the packages of its tests."""
+
 interrupted = Event()
 
 
@@ -99,19 +102,35 @@ def choose_parts(tier: str, arguments: Sequence[str]) -> list[Part]:
 
 def run_parts(parts: Sequence[Part], folder: Path, *, in_lanes: bool) -> list[Result]:
     """Installs everything first, because a run in lockstep repeats only while the machine stays the same."""
-    needs = " ".join(sorted({need for part in parts for need in part.needs.split()}))
-    installation = Part("install", "what the parts need", commands=(f".ci/install {needs}",))
-    if (installed := run_part(installation, folder)).failures:
-        return [installed]
+    needs = install(parts, folder)
+    checks = [check for each in needs.values() for check in each.checks]
+    installed = Result("install", sum(each.seconds for each in needs.values()), checks)
+
+    def run(part: Part, prefix: str = "") -> Result:
+        if missing := [need for need in (*part.needs.split(), SUNDER) if needs[need].failures]:
+            problem = f"it was not begun, because the installation of {missing[0]} has failed"
+            return Result(part.name, 0, [Check(part.name, 0, problem)])
+        return run_part(part, folder, prefix)
+
     if not in_lanes:
-        return [installed, *(run_part(part, folder) for part in parts)]
+        return [installed, *map(run, parts)]
     with ExitStack() as stack:
         lanes = {lane: stack.enter_context(ThreadPoolExecutor(1)) for lane in {part.lane for part in parts}}
         started = [
-            lanes[part.lane].submit(run_part, part, folder, "" if part.has_real_nodes else GIVE_WAY)
-            for part in parts
+            lanes[part.lane].submit(run, part, "" if part.has_real_nodes else GIVE_WAY) for part in parts
         ]
         return [installed, *(each.result() for each in started)]
+
+
+def install(parts: Sequence[Part], folder: Path) -> dict[str, Result]:
+    """Installs each need with a command, a log and a time limit of its own, so that a failure stops no other."""
+    needs = sorted({need for part in parts for need in part.needs.split()})
+    # sunder comes last, because the first need has usually installed it meanwhile.
+    commands = {need: f".ci/install {need}" for need in needs} | {SUNDER: ".ci/install"}
+    return {
+        need: run_part(Part(f"install-{need}", command, commands=(command,)), folder)
+        for need, command in commands.items()
+    }
 
 
 def run_part(part: Part, folder: Path, prefix: str = "") -> Result:

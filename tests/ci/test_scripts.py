@@ -25,7 +25,7 @@ def repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     shutil.copytree(ROOT / ".ci", ".ci")
     Path("tests").mkdir()
     Path("pytest.ini").write_text("[pytest]\npythonpath = .ci\naddopts = -p selection -p xdist")
-    Path(".ci/install").write_text("#!/bin/sh\n[ ! -e offline ]")
+    Path(".ci/install").write_text("#!/bin/sh\n[ ! -e offline ] && [ ! -e offline-$1 ]")
 
 
 def start(parts: str, *lines: str) -> subprocess.Popen[str]:
@@ -64,9 +64,16 @@ def test_a_test_that_does_not_run_is_a_failure(test: str, problem: str) -> None:
     assert problem in finish(start("fast", test))
 
 
-def test_nothing_runs_after_a_failed_installation() -> None:
+def test_nothing_runs_if_sunder_cannot_be_installed() -> None:
     Path("offline").touch()
-    assert finish(start("fast", "def test_a(): pass")).endswith("\n0 passed, 1 failed\n")
+    assert finish(start("fast", "def test_a(): pass")).endswith("\n0 passed, 3 failed\n")
+
+
+def test_a_failed_installation_stops_only_the_parts_that_need_it() -> None:
+    Path("offline-gdb").touch()
+    output = finish(start("fast slow", "def test_a(): pass", "@pytest.mark.slow\ndef test_b(): pass"))
+    assert "fast: passed" in output and "=== slow" not in output
+    assert "* `slow`: it was not begun, because the installation of gdb has failed" in output
 
 
 def test_an_interrupt_hides_no_failure() -> None:
