@@ -27,5 +27,5 @@ def test_no_page_asks_an_index_for_sunder() -> None:
         ROOT / "README.md",
         *(page for each in ("docs", "examples", "hunt") for page in (ROOT / each).rglob("*.md")),
     ]
-    command = re.compile(r"""(install|add)( -\S+)* ['"]?sunder(-db)?[\['"=`\n]""")
+    command = re.compile(r"""(install|add)( -\S+)* ['"]?sunder(-db)?[\['"=`\n](?!s )""")
     assert [page.name for page in pages if command.search(page.read_text())] == []

@@ -51,7 +51,7 @@ jobs:
         with: {path: runs, key: "sunder-${{ github.run_id }}-${{ github.run_attempt }}"}
 
       - if: always()
-        run: find runs -maxdepth 2 -name summary.md -newer sunder.yaml -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
+        run: find runs -maxdepth 2 -name summary.md -newer .git/HEAD -exec cat {} + >> "$GITHUB_STEP_SUMMARY"
       - if: always()
         uses: actions/upload-artifact@v7
         with:
