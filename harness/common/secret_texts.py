@@ -99,7 +99,7 @@ def name_program(command: Sequence[str]) -> str:
 
 def is_reference(value: str) -> bool:
     """Whether a text only stands for a value, as `$TOKEN` and `{token}` do."""
-    return bool(_REFERENCE.match(value))
+    return bool(_REFERENCE.match(value)) or "{}" in value
 
 
 def list_quoted(text: str) -> Iterator[Named]:
@@ -166,17 +166,16 @@ def _read_neighbours(words: Sequence[str]) -> Iterator[Named]:
             yield from _read_flag(word, "" if following.startswith("-") else following, words[:index])
         elif word.lower() in SCHEMES and index and words[index - 1].lower().endswith("authorization:"):
             yield MARKED, following
-        elif _NAME.fullmatch(name := word.removesuffix(":")):
+        elif _NAME.fullmatch(name := word.lstrip("{").removesuffix(":")):
             is_header = word.endswith(":") and "-" in name
             if is_header or _is_no_prose(following):
-                yield MARKED if name == "Bearer" else name, following
+                yield MARKED if name == "Bearer" else name, following.rstrip(",]})")
 
 
 def _is_no_prose(word: str) -> bool:
-    """False for the second word of "token expired", and for flags and assignments."""
-    return len(word) > 1 and not (
-        word.strip(".,:;!?()").isalpha() or word[0] == "-" or "=" in word.rstrip("=")
-    )
+    """False for the second word of "token expired", and for identifiers, flags, redirections and assignments."""
+    is_words = word.strip(".,:;!?()`]}").replace("_", "").isalpha()
+    return len(word) > 1 and not (is_words or word[0] in "-<>" or "=" in word.rstrip("="))
 
 
 def _read_flag(flag: str, following: str, before: Sequence[str]) -> Iterator[Named]:

@@ -7,12 +7,14 @@ puts each file there just before they open it. It can do so only for its own ver
 
 import marshal
 import os
+import re
 import struct
 import sys
 import warnings
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from importlib.util import MAGIC_NUMBER
+from pathlib import Path
 
 from xxhash import xxh3_64_digest, xxh3_128_hexdigest
 
@@ -25,6 +27,10 @@ HEADER = struct.Struct("<4s4xII")
 """The version, and the time and the size of the source (PEP 552)."""
 CACHE = find_cache() / "bytecode"
 CHECKSUM_BYTES = 8
+INSTALLED = re.compile(
+    rf"/lib/python|-packages/|^/opt/sunder/|^{re.escape(str(Path(__file__).resolve().parents[2]))}/"
+)
+"""Matches the files of Python, of its packages and of sunder. Only these are cached, because the user's may hold secrets."""
 
 
 def provide(root: int, path: str, began_ns: int) -> str:
@@ -46,7 +52,8 @@ def provide(root: int, path: str, began_ns: int) -> str:
             header = HEADER.pack(MAGIC_NUMBER, int(status.st_mtime) % 2**32, status.st_size % 2**32)
             os.close(linux.make_folders(root, os.path.dirname(path)))
             with open(path, "xb", opener=opener) as compiled:
-                compiled.write(header + _compile(file.read(status.st_size)))
+                make = _read_cached if INSTALLED.search(source) else _compile_once
+                compiled.write(header + make(file.read(status.st_size)))
     return source
 
 
@@ -56,13 +63,20 @@ def _open(root: int, path: str, flags: int) -> int:
 
 def _compile(source: bytes) -> bytes:
     """The code has no file name, because Python adds that when it loads the code. So copies of a file share the cache."""
+    with warnings.catch_warnings(action="ignore"):
+        return marshal.dumps(compile(source, "", "exec", dont_inherit=True, optimize=0))
+
+
+_compile_once = cache(_compile)
+
+
+def _read_cached(source: bytes) -> bytes:
     kept = CACHE / xxh3_128_hexdigest(sys.version.encode() + source)
     with suppress(OSError):
         content = kept.read_bytes()
         if content[:CHECKSUM_BYTES] == xxh3_64_digest(code := content[CHECKSUM_BYTES:]):
             return code
-    with warnings.catch_warnings(action="ignore"):
-        code = marshal.dumps(compile(source, "", "exec", dont_inherit=True, optimize=0))
+    code = _compile(source)
     with suppress(OSError):  # the cache only saves time
         CACHE.mkdir(parents=True, exist_ok=True)
         kept.write_bytes(xxh3_64_digest(code) + code)  # another run may read half of it

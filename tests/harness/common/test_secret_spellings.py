@@ -7,6 +7,7 @@ import pytest
 from sunder.harness.common import masking
 from sunder.harness.common.errors import describe_error
 from sunder.harness.common.masking import MASK, mask
+from sunder.harness.config.project.file import read_project
 
 PLAIN, RANDOM = "ottercedarmango", "Zq7xK2mVp9Lw"
 
@@ -91,6 +92,7 @@ def test_a_name_or_a_syntax_gives_a_secret_away(name, text):
         ("client.py", 'TOKEN = "Vector-Clock"\nsend(headers={TOKEN: context})'),
         ("client.py", 'token = ring.first\nlogin(password=password, url=f"redis://me:{password}@db")'),
         ("client.py", 'raise Failed("token expired"); token = reply.get("next")'),
+        ("client.py", 'FIELDS = ("token", "vector_clock")'),
         ("main.go", 'token := reply.Header.Get("Etag")'),
         ("start.sh", "mkdir -p workspace; db -p 8000 -u me --password $PASSWORD --tokens 256"),
         ("a.yaml", "image: db:1@sha256:ab\nuser: 1000:1000\nsecrets: [licence]\nPASSWORD_FILE: /run/db"),
@@ -127,3 +129,15 @@ def test_a_saved_traceback_has_no_source_lines():
         text = describe_error(group)
     assert "test_a_saved_traceback_has_no_source_lines" in text and "invalid literal" in text
     assert PLAIN not in text
+
+
+@pytest.mark.parametrize(
+    "source", ["sunder-client/main.go", "cmd/kv-client/main.go", "bin/kv.c", "settings.tmpl"]
+)
+def test_a_project_leads_to_its_templates_and_the_code_of_its_client(tmp_path, source):
+    (tmp_path / source).parent.mkdir(parents=True, exist_ok=True)
+    (tmp_path / source).write_text(f'password = "{PLAIN}"')
+    keys = "name: kv\nclient: bin/kv\nbuild: go build ./cmd/kv-client\ntemplates: [settings.tmpl]\n"
+    (tmp_path / "sunder.yaml").write_text(keys)
+    read_project(tmp_path / "sunder.yaml")
+    assert mask(PLAIN) == MASK
