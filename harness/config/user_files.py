@@ -1,4 +1,4 @@
-"""Lists the user's files that a test consists of. A run records their hashes, and only `sunder capsule --with-files` copies them."""
+"""Lists the user's files that a test consists of. A run records their hashes, and only `sunder capsule --files` copies them."""
 
 import os
 from collections.abc import Iterator, Mapping

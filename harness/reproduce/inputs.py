@@ -358,7 +358,7 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
         commit = UserFiles.of(run.environment).describe_commit()
         return UsageError(
             f"{run.folder} needs {limits.short(', '.join(missing))}, which it does not contain: use a checkout of the project{commit} "
-            f"and add{next_steps.loading(missing)}, or ask for a capsule that was packed with --with-files"
+            f"and add{next_steps.loading(missing)}, or ask for a capsule that was packed with --files"
         )
     return problem
 

@@ -19,9 +19,10 @@ from sunder.history.limits import short
 @click.argument("path", type=FILE, metavar="RUN")
 @option("-o --output", "the capsule to write  [default: named after the run]", "FILE")
 @option(
-    "--with-files", "also pack your client, sunder.yaml and all other files of the test, with their secrets"
+    "--files with_files",
+    "also pack your client, sunder.yaml and all other files of the test, with their secrets",
 )
-@option("--compose", "with --with-files: the compose file that the run was given", "FILE")
+@option("--compose", "with --files: the compose file that the run was given", "FILE")
 @with_plugins
 def capsule(path: Path, output: Path | None, with_files: bool, compose: Path | None) -> int:
     """Pack a run into one file that you can send.
@@ -55,7 +56,7 @@ def capsule(path: Path, output: Path | None, with_files: bool, compose: Path | N
     elif saved.plugins or UserFiles.of(saved.environment).hashes:
         screen.note(
             f"it has none of your files, so it replays in a checkout of the project"
-            f"{UserFiles.of(saved.environment).describe_commit()}: to pack them too, add --with-files"
+            f"{UserFiles.of(saved.environment).describe_commit()}: to pack them too, add --files"
         )
     return exits.VALID
 
@@ -75,7 +76,7 @@ def _list_user_files(run: run_folder.SavedRun, compose: str | None) -> dict[str,
     files = user_files.list_files(settings, with_large_folders=True)
     if missing := plugins.missing(run.plugins):
         raise UsageError(
-            f"--with-files needs {short(', '.join(missing))}: add{next_steps.loading(missing)} in a checkout of the "
+            f"--files needs {short(', '.join(missing))}: add{next_steps.loading(missing)} in a checkout of the "
             f"project{saved.describe_commit()}"
         )
     if changed := user_files.list_changed(saved.hashes, files):

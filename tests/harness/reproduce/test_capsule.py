@@ -187,7 +187,7 @@ def test_a_capsule_has_the_users_files_only_on_request_and_then_all_of_them(calm
         Path("runs/latest", name).replace(calm / name)
 
     assert "none of your files" in pack("a.sunder") and read_copies("a.sunder") == {}
-    request = "--with-files", "--plugin=mine.py"
+    request = "--files", "--plugin=mine.py"
     assert f"unmasked: {' '.join(sorted(own))}" in pack("b.sunder", *request)
     assert read_copies("b.sunder") == own
     Path("conf/db.toml").write_text("a = 2")
@@ -208,7 +208,7 @@ def test_a_capsule_may_contain_the_users_client_but_does_not_run_it(tmp_path: Pa
     sunder("capsule", "runs/latest", "-o", "colleague/bare.sunder", at=tmp_path)
     asked = " ".join(sunder("replay", "bare.sunder", at=colleague).split())
     assert "needs mine.py, which it does not contain: use a checkout of the project" in asked
-    sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", "--with-files", *plugin, at=tmp_path)
+    sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", "--files", *plugin, at=tmp_path)
     refused = sunder("replay", "a.sunder", at=colleague)
     [copy] = colleague.rglob("mine.py.txt")
     assert f"needs the code in {copy.relative_to(colleague)}: read it, save it as mine.py" in " ".join(
