@@ -24,9 +24,9 @@ def folder(kind: str) -> Generator[Path]:
         yield Path(made).resolve()
 
 
-def until_exit(kind: str) -> Path:
+def until_exit(kind: str, parent: str | None = None) -> Path:
     """Creates a temporary folder that is removed when this process exits."""
-    made = Path(tempfile.mkdtemp(prefix=_prefix(kind)))
+    made = Path(tempfile.mkdtemp(prefix=_prefix(kind), dir=parent))
     atexit.register(shutil.rmtree, made, ignore_errors=True)
     return made
 

@@ -423,7 +423,7 @@ def _require_support(cluster: RunningCluster, supports: dict[str, Support]) -> N
     if not missing:
         return
     remedies = " ".join(dict.fromkeys(missing.values())).rstrip(".")
-    if not cluster.world.support("kill").mechanism:  # not even `kill` works, so no node can run
+    if not any(cluster.world.support(each).mechanism for each in ("kill", "pause")):  # so no node can run
         raise NodeProblem(f"{remedies}.")
     rest = ",".join(family for family in supports if family not in missing) or "none"
     raise UsageError(

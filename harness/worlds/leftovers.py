@@ -29,6 +29,7 @@ def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
         screen.note(
             f"skipped {plural.count(reaped.living, 'run that still uses', 'runs that still use')} the engine"
         )
+    problems += reaped.unrepaired
     if reaped.left:
         left = ", ".join(reaped.left)
         problems.append(f"Docker could not remove {left}: try again, or restart Docker first")

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from sunder.harness.worlds.containers.engine import LOCAL
+from sunder.harness.worlds.containers.endpoint import LOCAL
 
 ENGINE = LOCAL.removeprefix("unix://")
 

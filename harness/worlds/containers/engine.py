@@ -5,7 +5,6 @@ import os
 import secrets
 import socket
 import sys
-import time
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -19,8 +18,8 @@ import urllib3.exceptions
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, NotSetUp
 from sunder.harness.common.processes import is_in_container, unique_id
-from sunder.harness.worlds.nodes.agents.guard import RESTORED
-from sunder.harness.worlds.nodes.program import HOME
+from sunder.harness.worlds.containers.endpoint import find_endpoint
+from sunder.harness.worlds.containers.relay import open_relay
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 from sunder.history.cluster_state import OUT_OF_MEMORY
 
@@ -28,8 +27,6 @@ T = TypeVar("T")
 
 Engine = Any
 """Stands for `docker.DockerClient`, because the SDK has no type annotations."""
-
-LOCAL = "unix:///var/run/docker.sock"
 
 STANDARD_OUTPUT = 1
 
@@ -41,15 +38,6 @@ OWNER_LABEL = "sunder.owner"
 
 KEEP_LABEL = "sunder.keep"
 """The label of containers that keep running after the run. `sunder reap` removes them."""
-
-GUARDS_LABEL = "sunder.guards"
-"""A label of helper containers. Its value is the name of the user's container that the helper guards.
-
-When the run ends, the helper removes all faults from the user's container (nodes/agents/guard.py).
-"""
-
-GUARD = ("env", "-C", HOME, "python3", "-S", "-m", "agents.guard")
-"""The command that starts the guard program in a helper container."""
 
 UNCONFINED = ["apparmor=unconfined"]
 """The option for containers that mount file systems. Without it, AppArmor's default profile forbids mounting."""
@@ -68,11 +56,8 @@ COPY_S = 300
 BUILD_S = 3600
 """The maximum time for a part of an answer while the engine builds, loads or packs images."""
 
-RESTORE_S = 60.0
-"""The maximum time to remove all faults from running containers."""
-
 POLL_S = 1.0
-"""The time between two checks whether a helper container still exists."""
+"""The time between two looks at something that the engine is doing."""
 
 
 class NoEngine(DockerProblem, NotSetUp):
@@ -111,37 +96,29 @@ async def call_async(limit_s: float, function: Callable[..., T], *arguments: Any
         return await limits.in_thread(limit_s, function, *arguments)
 
 
-def find_host() -> str:
-    """Returns the address of the engine that `docker` uses: DOCKER_HOST, or else that of the current context.
-
-    Raises NoEngine if that context cannot be read.
-    """
-    if host := os.environ.get("DOCKER_HOST"):
-        return host
-    try:
-        context = cast("Any", docker).ContextAPI.kwargs_from_context()
-    except Exception as trouble:  # the SDK raises this class itself for a damaged file
-        raise NoEngine(f"The Docker context cannot be read ({trouble}): check `docker context ls`.") from None
-    if not context:
-        raise NoEngine("The current Docker context does not exist: choose one with `docker context use`.")
-    return context["base_url"].removeprefix("http+")
-
-
 def engine(answer_s: float = ANSWER_S) -> Engine:
     """Connects to the engine that `docker` uses. Raises NoEngine if no engine answers.
 
     `answer_s` is the maximum time for each part of an answer.
     """
-    host = find_host()
     try:
-        if host.startswith("unix://"):
+        endpoint = find_endpoint()
+    except ValueError as mistake:
+        raise NoEngine(str(mistake)) from None
+    relay = open_relay(endpoint) if endpoint.tls or endpoint.host.startswith("ssh://") else None
+    try:
+        if endpoint.socket:
             # Try to connect first, because the SDK leaves its socket open if it cannot connect.
             with socket.socket(socket.AF_UNIX) as probe:
                 probe.settimeout(answer_s)
-                probe.connect(host.removeprefix("unix://"))
-        return cast("Any", docker).from_env(timeout=answer_s)
+                probe.connect(endpoint.socket)
+        return cast("Any", docker).DockerClient(
+            f"unix://{relay.path}" if relay else endpoint.host, timeout=answer_s
+        )
     except (OSError, docker.errors.DockerException) as trouble:
-        raise NoEngine(f"No Docker engine answers at {host}: {_advise(trouble)}.") from trouble
+        why = f" ({relay.problem})" if relay and relay.problem else ""
+        advice = _advise(trouble) if endpoint.socket else "make `docker info` work, or choose another engine"
+        raise NoEngine(f"No Docker engine answers at {endpoint.host}{why}: {advice}.") from trouble
 
 
 def _advise(trouble: Exception) -> str:
@@ -282,24 +259,3 @@ def read_frames(stream: IO[bytes]) -> Iterator[tuple[int, bytes]]:
     """Yields the parts of a program's output, each with its file descriptor. The engine sends all in one stream."""
     while len(header := stream.read(8)) == 8:
         yield header[0], stream.read(int.from_bytes(header[4:], "big"))
-
-
-def end_guard(client: Engine, helper: str, connection: socket.socket) -> bool:
-    """Makes the guard program in a helper container remove all faults. Returns whether it has finished.
-
-    `connection` is the program's input and output. It is closed at the end.
-    """
-    deadline = time.monotonic() + RESTORE_S
-    said = b""
-    with connection, suppress(OSError, docker.errors.NotFound):
-        connection.settimeout(POLL_S)
-        connection.sendall(b"\n")
-        # The engine does not always close the connection when the container disappears.
-        while RESTORED not in said and time.monotonic() < deadline:
-            try:
-                if not (more := connection.recv(1024)):
-                    break
-                said += more
-            except TimeoutError:
-                client.api.inspect_container(helper)
-    return RESTORED in said

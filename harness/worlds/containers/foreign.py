@@ -19,20 +19,17 @@ from sunder.harness.common.processes import is_alive
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.containers.engine import (
     COPY_S,
-    GUARD,
-    GUARDS_LABEL,
     OWNER_LABEL,
-    RESTORE_S,
     DockerProblem,
     Engine,
     ask_engine,
     call_async,
-    end_guard,
     engine,
     labels,
     open_engine,
-    start_command,
 )
+from sunder.harness.worlds.containers.guards import GUARDS_LABEL, RESTORE_S, end_guard, start_guard
+from sunder.harness.worlds.containers.inner_socket import find_inner_socket, mount_socket
 from sunder.harness.worlds.containers.node import SDK_FILE, ContainerNode, address_of
 from sunder.harness.worlds.containers.provider import Containers
 from sunder.harness.worlds.nodes.agents import guard
@@ -49,6 +46,9 @@ PROGRAMS = (
     *(HOME, FOLDER),
 )
 """The directories of the programs that a helper container runs."""
+
+ENDING = ("kill", "stop")
+"""The families that end a running container."""
 
 NO_LAYER = (
     "power and fsync faults need sunder's file system, which only sunder's own image has: install the database in that image "
@@ -89,6 +89,7 @@ class ForeignContainers(Containers):
 
         When a connection closes, the guard removes all faults from its container.
         """
+        self._engine_socket = ""
         self._earlier_logs: dict[str, bytes] = {}
         """The logs of containers that an upgrade has replaced."""
         self._printed: dict[str, float] = {}
@@ -98,6 +99,10 @@ class ForeignContainers(Containers):
         self._began_ns = time.time_ns()
 
     def support(self, family: str) -> Support:
+        if self._running and family in ENDING and (node := self._find_removed_at_exit()):
+            return Support(
+                family, remedy=f"the engine would remove {node} when it exits: start it without --rm"
+            )
         if family not in Disks.families:
             return super().support(family)
         if self._running:
@@ -108,11 +113,19 @@ class ForeignContainers(Containers):
         remedy = NO_LAYER if family not in WITHOUT_FUSE else "" if self._data else NO_DATA
         return Support(family, "" if remedy else WITHOUT_FUSE[family], remedy)
 
+    def _find_removed_at_exit(self) -> str:
+        with open_engine() as client, contextlib.suppress(docker.errors.NotFound):  # `prepare` reports that
+            for node in self._nodes:
+                if client.api.inspect_container(node)["HostConfig"]["AutoRemove"]:
+                    return node
+        return ""
+
     async def prepare(self) -> dict[str, str]:
         if self._running:
             await self._create(self._check_engine)
             self._folder.mkdir(parents=True, exist_ok=True)
             await self._create(self._wait_for_others)
+            self._engine_socket = await self._create(find_inner_socket, self._clients[0], self._image)
             return await self._create(self._find)
         return await super().prepare()
 
@@ -223,7 +236,7 @@ class ForeignContainers(Containers):
         if guards:
             ended = [limits.start_thread(end_guard, *each) for each in guards]
             done, _ = wait(ended, RESTORE_S)
-            self._has_faults = len(done) < len(ended) or not all(each.result() for each in ended)
+            self._has_faults = len(done) < len(ended) or any(each.exception() for each in ended)
         super().release()
 
     def _wait_for_others(self) -> None:
@@ -305,7 +318,8 @@ class ForeignContainers(Containers):
                 cap_add=list(HELPER_RIGHTS),
                 security_opt=["apparmor=unconfined", "seccomp=unconfined"],
                 pid_mode="host",
-                binds=[f"{guard.ENGINE}:{guard.ENGINE}"] if self._running else self._data_volumes(api, node),
+                binds=[] if self._running else self._data_volumes(api, node),
+                mounts=[mount_socket(self._engine_socket, guard.ENGINE)] if self._running else [],
                 network_mode="none",
                 log_config=docker.types.LogConfig(type="none"),
             ),
@@ -314,8 +328,7 @@ class ForeignContainers(Containers):
             api.put_archive(made, "/", pack({f"{HOME}/agents": Path(guard.__file__).parent}))
         api.start(made)
         if self._running:
-            guard_command = [*GUARD, self._ids[node], made]
-            self._guards.append((client, made, start_command(client, made, guard_command)))
+            self._guards.append((client, made, start_guard(client, made, self._ids[node])))
         return client, made
 
     def _data_volumes(self, api: Any, node: str) -> list[str]:

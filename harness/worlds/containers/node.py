@@ -29,6 +29,7 @@ from sunder.harness.worlds.containers.engine import (
     ask_engine,
 )
 from sunder.harness.worlds.containers.lifecycle import read_health_check
+from sunder.harness.worlds.nodes.agents.guard import STOPPING
 from sunder.harness.worlds.nodes.assertion_files import call_agent, list_paths
 from sunder.harness.worlds.nodes.children import AccountedChildren
 from sunder.harness.worlds.nodes.node import (
@@ -320,6 +321,7 @@ class ContainerNode(ShellNode):
                     api.kill(self.container, name)
 
         if name == "TERM":
+            await self.remote.run(f"echo {self.pid} >{STOPPING}")
             await self._run_hooks("pre_stop")
         try:
             await ask_engine(send)

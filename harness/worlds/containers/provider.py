@@ -13,7 +13,7 @@ from typing import Any, TypeVar, cast
 import docker.errors
 import docker.types
 
-from sunder.harness.common import processes, scratch
+from sunder.harness.common import processes, scratch, screen
 from sunder.harness.core.spec.database import DIRECTORY
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.core.spec.world import Check, Diagnosis
@@ -176,8 +176,12 @@ class Containers(Provider):
 
     def _remove_all(self) -> None:
         with open_engine() as client:
-            if left := remove(client, self.run_id, has_faults=self._has_faults):
-                raise DockerProblem(f"the engine could not remove {', '.join(part.name for part in left)}")
+            left = remove(client, self.run_id, has_faults=self._has_faults)
+        for part in left:
+            if part.unrepaired:
+                screen.note(part.unrepaired)
+        if names := [part.name for part in left if not part.unrepaired]:
+            raise DockerProblem(f"the engine could not remove {', '.join(names)}")
 
     def _check_engine(self) -> None:
         client = engine()
@@ -185,7 +189,8 @@ class Containers(Provider):
         if not exists(client, self._image):
             raise NoImage(f"The image {self._image} has just been removed: try again, and sunder builds it.")
         # Remove the leftovers of earlier runs. If the engine cannot remove all of them, start this run anyway.
-        reap_containers(client, all=False, wait_seconds=5.0)
+        for problem in reap_containers(client, all=False, wait_seconds=5.0).unrepaired:
+            screen.note(problem)
         processes.end_orphans(wait_seconds=0.0)
         scratch.remove_orphans()
         self._is_clean = False
@@ -207,7 +212,7 @@ class Containers(Provider):
             self._network(network),
             self._await_subnet(fixed) if fixed else free_subnets(),
             labels=self.label(),
-            options={"com.docker.network.bridge.name": f"sunder-{self.run_id[:7]}{number or ''}"},
+            options={"com.docker.network.bridge.name": name_bridge(self.run_id, number)},
             internal=self._isolated,
         )
 
@@ -277,6 +282,15 @@ class Containers(Provider):
             networking_config={network: endpoint},
             **{"log_config": docker.types.LogConfig(type="json-file"), **options},
         ).id
+
+
+def name_bridge(run: str, number: int) -> str:
+    """Names the bridge of one of a run's networks. Linux allows 15 characters.
+
+    >>> name_bridge("0123456789", 0), name_bridge("0123456789", 10), name_bridge("0123456789", 255)
+    ('sunder-01234500', 'sunder-0123450a', 'sunder-012345ff')
+    """
+    return f"sunder-{run[:6]}{number:02x}"
 
 
 def create_network(client: Engine, name: str, subnets: Iterable[IPv4Network], **options: Any) -> IPv4Network:

@@ -12,15 +12,13 @@ from sunder.harness.common import limits, scratch
 from sunder.harness.common.processes import is_alive
 from sunder.harness.worlds.containers.compose import BUILT
 from sunder.harness.worlds.containers.engine import (
-    GUARD,
-    GUARDS_LABEL,
     OWNER_LABEL,
     RUN_LABEL,
     Engine,
-    end_guard,
     is_kept,
-    start_command,
 )
+from sunder.harness.worlds.containers.guards import GUARDS_LABEL, NotRestored, end_guard, start_guard
+from sunder.harness.worlds.nodes.agents.guard import TRY_REPAIR
 
 REMOVAL_S = 30.0
 
@@ -31,6 +29,8 @@ class Reaped(msgspec.Struct, frozen=True):
     removed: tuple[tuple[str, str], ...] = ()
     left: tuple[str, ...] = ()
     """What could not be removed. In some cases, the engine must be restarted first."""
+    unrepaired: tuple[str, ...] = ()
+    """A sentence for each container of the user that may still have a fault."""
     living: int = 0
     """The number of runs that still use the engine. Their containers and networks are kept."""
 
@@ -42,6 +42,8 @@ class Leftover(NamedTuple):
     id: str
     name: str
     labels: dict[str, str]
+    unrepaired: str = ""
+    """For a helper, why the container that it guards may still have a fault."""
 
 
 def reap_containers(
@@ -68,13 +70,15 @@ def reap_containers(
     left: list[Leftover] = []
     if not dry_run:
         left = [part for each in sorted(dead) for part in remove(client, each, wait_seconds=wait_seconds)]
-    removed = {(part.kind, part.name) for part in parts if part not in left}
+    removed = {(part.kind, part.name) for part in parts if part.id not in {each.id for each in left}}
     for tag in () if run else _list_images_of_deleted_copies(client):
         with suppress(docker.errors.APIError):  # a container still uses it
             if not dry_run:
                 client.api.remove_image(tag)
             removed.add(("image", tag))
-    return Reaped(tuple(sorted(removed)), tuple(f"{part.kind} {part.id[:12]}" for part in left), len(living))
+    stuck = tuple(f"{part.kind} {part.id[:12]}" for part in left if not part.unrepaired)
+    unrepaired = tuple(part.unrepaired for part in left if part.unrepaired)
+    return Reaped(tuple(sorted(removed)), stuck, unrepaired, len(living))
 
 
 def remove(
@@ -83,20 +87,24 @@ def remove(
     """Removes the containers, networks and volumes of one run. Returns those that could not be removed.
 
     Tries for up to `wait_seconds`. It is safe to remove the same run from several processes at the same time.
-    If `has_faults` is True, the containers of a user may still have faults, so these faults are ended first.
+    If `has_faults` is True, the containers of a user may still have faults, so these faults are ended first. If that
+    fails, their helpers stay.
     """
     deadline = time.monotonic() + wait_seconds
-    is_first = True
-    while (found := _find_labelled(client, f"{RUN_LABEL}={run}")) and (
-        is_first or time.monotonic() < deadline
-    ):
+    is_first, unrepaired = True, dict[str, str]()
+    while True:
+        found = _find_labelled(client, f"{RUN_LABEL}={run}")
+        due = [part for part in found if part.id not in unrepaired]
+        if not (due and (is_first or time.monotonic() < deadline)):
+            return [part._replace(unrepaired=unrepaired.get(part.id, "")) for part in found]
         is_first = False
         # Networks and volumes can be removed only after their containers.
         for of_containers in (True, False):
-            parts = [part for part in found if (part.kind == "container") == of_containers]
-            removals = [limits.start_thread(_remove, client, part, has_faults) for part in parts]
-            wait(removals, max(0.0, deadline - time.monotonic()))
-    return found
+            parts = [part for part in due if (part.kind == "container") == of_containers]
+            removals = {limits.start_thread(_remove, client, part, has_faults): part for part in parts}
+            for done in wait(removals, max(0.0, deadline - time.monotonic())).done:
+                if isinstance(problem := done.exception(), NotRestored):
+                    unrepaired[removals[done].id] = str(problem)
 
 
 def _list_images_of_deleted_copies(client: Engine) -> list[str]:
@@ -148,8 +156,8 @@ def _remove_container(client: Engine, reference: str, has_faults: bool) -> None:
         # Resume the container first, because older engines cannot kill paused containers.
         api.unpause(reference)
     guarded = container["Config"]["Labels"].get(GUARDS_LABEL)
-    if (
-        has_faults and guarded and container["State"]["Running"]
-    ):  # a helper that never ran has injected nothing
-        end_guard(client, reference, start_command(client, reference, [*GUARD, guarded, reference]))
+    # A helper that never ran has injected nothing. One that has stopped, as after a reboot, has not finished its repair.
+    if has_faults and guarded and container["State"]["Status"] not in ("created", "removing", "dead"):
+        api.start(reference)
+        end_guard(client, reference, start_guard(client, reference, guarded), TRY_REPAIR)
     api.remove_container(reference, force=True, v=True)

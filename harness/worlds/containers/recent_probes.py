@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from sunder.harness.worlds.containers.building import hash_parts
-from sunder.harness.worlds.containers.engine import find_host
+from sunder.harness.worlds.containers.endpoint import find_endpoint
 from sunder.history.user_folders import find_user_folder
 
 FRESH_S = 600
@@ -24,7 +24,7 @@ def recall(question: object, probe: Callable[[], str], is_good: Callable[[str], 
     network = ""
     with suppress(OSError):
         network = os.readlink("/proc/self/ns/net")
-    key = hash_parts(question, find_host(), os.uname().nodename, network)
+    key = hash_parts(question, find_endpoint().host, os.uname().nodename, network)
     if key in _own and _is_fresh(_own[key][0]):
         return _own[key][1]
     file = find_user_folder("XDG_CACHE_HOME") / "probes" / key

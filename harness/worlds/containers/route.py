@@ -11,6 +11,7 @@ import docker.errors
 
 from sunder.harness.common import processes
 from sunder.harness.worlds.containers import image
+from sunder.harness.worlds.containers.endpoint import find_endpoint
 from sunder.harness.worlds.containers.engine import (
     ANSWER_S,
     DockerProblem,
@@ -50,6 +51,8 @@ def _examine_route() -> str:
         tag = image.provide_node_image(client)
         if not processes.has_proc():
             return "this machine has no /proc"
+        if find_endpoint().host.startswith("ssh://"):
+            return "each connection to an engine behind SSH takes long"
         answer = recall(("route", tag), lambda: "reached" if _reaches_container(client, tag) else "", bool)
         return "" if answer else "this machine has no route to containers"
 

@@ -18,7 +18,8 @@ from waiting import wait_for
 import sunder
 from sunder.harness.core.nemesis import nemesis
 from sunder.harness.explain.run.fault_spans import read_faults
-from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
+from sunder.harness.worlds.containers.engine import labels, new_run
+from sunder.harness.worlds.containers.guards import GUARDS_LABEL
 from sunder.harness.worlds.containers.reap import remove
 
 SERVER = """

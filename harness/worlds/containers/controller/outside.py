@@ -27,17 +27,16 @@ from sunder.harness.worlds.containers import compose, image
 from sunder.harness.worlds.containers.controller import messages
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
-    LOCAL,
     STANDARD_OUTPUT,
     DockerProblem,
     Engine,
-    find_host,
     labels,
     new_run,
     open_engine,
     read_frames,
     take_socket,
 )
+from sunder.harness.worlds.containers.inner_socket import find_inner_socket, mount_socket
 from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.harness.worlds.nodes.dependencies import RECORDING, requirements
 from sunder.harness.worlds.nodes.program import SITE
@@ -45,8 +44,6 @@ from sunder.harness.worlds.packed_test import Answer, pack, read_answer
 
 PROGRAM = "sunder.harness.worlds.containers.controller.inside"
 
-
-SOCKET = LOCAL.removeprefix("unix://")
 
 SYSTEM = ("/bin", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/usr", "/var/run")
 """The folders in which the container needs its own files."""
@@ -170,8 +167,8 @@ def _run_container(
             container, connection = _start_container(client, tag, exchange, mounts, [])
     except docker.errors.APIError as trouble:
         raise DockerProblem(
-            f"The engine could not start the controller ({trouble.explanation}). It must see your files at the same paths: "
-            "see `sunder docs macos`."
+            f"The engine could not start the controller ({trouble.explanation}). It must see your files and TMPDIR at the same "
+            "paths: see `sunder docs macos`."
         ) from None
     with processes.interruptible(), connection, connection.makefile("rb") as stream:
         try:
@@ -187,13 +184,12 @@ def _start_container(
     client: Engine, tag: str, exchange: Path, mounts: list[Path], devices: list[str]
 ) -> tuple[Any, socket.socket]:
     """Returns the running container, and a socket for its input and output."""
-    # Docker Desktop and its relatives have the socket at the usual path in their virtual machine.
-    host = find_host()
-    is_own = sys.platform == "linux" and host.startswith("unix://") and ".docker" not in host
+    engine_socket = find_inner_socket(client, tag)
     own = {
         "PYTHONPATH": f"{exchange}:{image.DRIVERS}:{SITE}",
         "PYTHONDONTWRITEBYTECODE": "1",
         "DOCKER_CONFIG": str(exchange),
+        "DOCKER_HOST": f"unix://{engine_socket}",  # at the same path, so that the controller can give it to a guard
     }
     evidence = [str(next(path.iterdir(), path) if path.is_dir() else path) for path in mounts]
     container = client.containers.create(
@@ -203,8 +199,10 @@ def _start_container(
         labels=labels(new_run()),
         environment=own | {"TMPDIR": str(exchange)},
         working_dir=os.getcwd(),
-        mounts=[docker.types.Mount(str(path), str(path.resolve()), "bind") for path in mounts],
-        volumes=[f"{host.removeprefix('unix://') if is_own else SOCKET}:{SOCKET}"],
+        mounts=[
+            *(docker.types.Mount(str(path), str(path.resolve()), "bind") for path in mounts),
+            mount_socket(engine_socket, engine_socket),
+        ],
         devices=devices,
         network_mode="host",
         stdin_open=True,

@@ -155,9 +155,9 @@ def heal() -> list[str]:
 def commands() -> list[str]:
     """Returns the commands that end the faults that users have defined.
 
-    Each one is repeated until it succeeds, but at most 30 times, because the database may still be starting.
+    Each one is repeated until it succeeds, because the database may still be starting. It fails after 30 repeats.
     """
-    again = "try=0; until ( %s\n) || [ $try -ge 30 ]; do try=$((try + 1)); sleep 1; done"
+    again = "try=0; until ( %s\n); do [ $try -lt 30 ] || exit 1; try=$((try + 1)); sleep 1; done"
     try:
         return [again.replace("%s", each) for each in json.loads(Path(COMMANDS).read_text())]
     except OSError:

@@ -24,7 +24,8 @@ import sunder
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
-from sunder.harness.worlds.containers.engine import GUARDS_LABEL, labels, new_run
+from sunder.harness.worlds.containers.engine import labels, new_run
+from sunder.harness.worlds.containers.guards import GUARDS_LABEL
 from sunder.harness.worlds.containers.node import ContainerNode
 from sunder.harness.worlds.containers.reap import remove
 from sunder.harness.worlds.nodes.provider import archive

@@ -211,7 +211,7 @@ def test_the_next_run_removes_what_a_killed_harness_left(
     assert victim.family() == []
     assert scratch.orphans() == []
     assert list((room / "temporary").glob("sunder-*")) == []
-    marks = ("SUNDER", "fuse.sunder", str(room), *(f"sunder-{run[:8]}" for run in runs))
+    marks = ("SUNDER", "fuse.sunder", str(room), *(f"sunder-{run[:6]}" for run in runs))
 
     def new() -> list[str]:
         return [line for line in on_the_host() - before if any(mark in line for mark in marks)]
