@@ -355,10 +355,10 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
                 + limits.short(more + lacking, 1000)
             )
     if missing := plugins.missing(run.plugins):
-        commit = UserFiles.of(run.environment).describe_commit()
+        flags, commit = next_steps.loading(missing), UserFiles.of(run.environment).describe_commit()
         return UsageError(
-            f"{run.folder} needs {limits.short(', '.join(missing))}, which it does not contain: use a checkout of the project{commit} "
-            f"and add{next_steps.loading(missing)}, or ask for a capsule that was packed with --files"
+            f"{run.folder} needs {limits.short(', '.join(missing))}, which it does not contain: add{flags} in a "
+            f"checkout of the project{commit}, or ask for a capsule that was packed with --files"
         )
     return problem
 

@@ -72,7 +72,7 @@ def test_a_plugin_workload_can_run_and_be_repeated(workdir: Path, monkeypatch: p
     # The folder of a run names the plugin, but no command loads it from there.
     monkeypatch.setenv(plugins.VARIABLE, "")
     del WORKLOADS["own-workload"], sys.modules["own_workload"]
-    assert "own_workload.py.txt: read it, save it as own_workload.py" in refused(["replay", "runs/latest"])
+    assert "does not contain: add --plugin own_workload.py" in refused(["replay", "runs/latest"])
     assert "the workload own-workload is unknown" in printed(["check", "runs/latest"], 2).err
 
 

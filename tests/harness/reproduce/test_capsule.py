@@ -207,7 +207,9 @@ def test_a_capsule_may_contain_the_users_client_but_does_not_run_it(tmp_path: Pa
     sunder("run", *plugin, "--workload", "mine", "--time", "1s", "--nemesis", "none", at=tmp_path)
     sunder("capsule", "runs/latest", "-o", "colleague/bare.sunder", at=tmp_path)
     asked = " ".join(sunder("replay", "bare.sunder", at=colleague).split())
-    assert "needs mine.py, which it does not contain: use a checkout of the project" in asked
+    assert (
+        "needs mine.py, which it does not contain: add --plugin mine.py in a checkout of the project" in asked
+    )
     sunder("capsule", "runs/latest", "-o", "colleague/a.sunder", "--files", *plugin, at=tmp_path)
     refused = sunder("replay", "a.sunder", at=colleague)
     [copy] = colleague.rglob("mine.py.txt")
