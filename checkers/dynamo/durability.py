@@ -42,7 +42,7 @@ class Durability(Checker):
     guarantee = bool | DurabilityGuarantee
     key_holds = "values"
     first_anomaly = "by-write"
-    rank = (Kind("too-few-copies", "Lost copy", Category.DIVERGENCE),)
+    rank = (Kind("too-few-copies", "Too few copies", Category.DIVERGENCE),)
 
     def check(self, history: History) -> Verdict:
         primaries, quiet = find_primaries(history), stage(history, "quiet")
@@ -99,7 +99,7 @@ def _explain(history: History, put: Operation, has: dict[str, bool], wanted: int
     id, have = put.invoke.value, [node for node in has if has[node]]
     verb = "have" if len(have) > 1 else "has"
     where = f"only {', '.join(have)} still {verb} it" if have else "no primary replica has it"
-    message = f"Lost copy: `put {id}` to {put.key} (event {put.index}) was acknowledged with W={wanted}{measured}, but {where}"
+    message = f"Too few copies: `put {id}` to {put.key} (event {put.index}) was acknowledged with W={wanted}{measured}, but {where}"
     copies = "one copy" if wanted == 1 else f"{wanted} copies"
     steps: list[Step] = [
         (put, f"acknowledged: W={wanted} needs {copies} on {', '.join(has)}, and no hint is left to deliver")

@@ -28,7 +28,7 @@ def test_the_first_commands_work(tmp_path: Path) -> None:
     call("micromamba", "create", "-y", "-q", "-p", prefix, "-c", "conda-forge", "python>=3.14", "pip")
     call("python", "-m", "pip", "install", "--no-compile", "-e", ROOT)
     sunder("run --seed 1 --time 8s")
-    assert "Lost copy" in sunder("run --plant hint-pop-first --seed 1", exits.INVALID)
+    assert "Too few copies" in sunder("run --plant hint-pop-first --seed 1", exits.INVALID)
     assert "ptrace work" in sunder("doctor --world lockstep")
     (tmp_path / "tiny_store.py").write_bytes((TESTS / "harness/worlds/lockstep/tiny_store.py").read_bytes())
     sunder(f"{RUN} --nemesis kill,power,client")

@@ -322,7 +322,11 @@ class Trail:
         return is_planned or any(each != {*self.lanes.primaries} for each in views)
 
     def write_record(self, record: Record) -> str:
-        return f"{self.write_values(record)} {self.lanes.write_clock(record)}".rstrip()
+        """Returns a record in words, as in `the values 149, 51 (clock {a:1 b:1})`."""
+        values, clock = self.write_values(record), self.lanes.write_clock(record)
+        if any(each.name != TOMBSTONE for each in record.versions):
+            values = f"the value{'s' if record.versions[1:] else ''} {values}"
+        return f"{values} (clock {clock})" if clock else values
 
     def write_values(self, record: Record) -> str:
         names = [each.name for each in record.versions]

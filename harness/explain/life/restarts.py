@@ -85,7 +85,7 @@ def _name(trail: Trail, stored: Moment) -> str:
     if stored.kind == "hint":
         return f"its hint for {stored.target} with {trail.subject.name}"
     return (
-        f"its record {trail.write_record(stored.record)}"
+        f"its record with {trail.write_record(stored.record)}"
         if stored.record.versions
         else "its removal of the key"
     )

@@ -11,6 +11,9 @@ from sunder.history.history import NEVER
 
 WRITES_MAX = 3
 
+WRITE = "Write"
+"""The only message of the built-in store that carries a record, and is no part of anti-entropy."""
+
 
 def describe_step(trail: Trail, moment: Moment) -> str:
     """Says what a node does at a moment, in the present tense."""
@@ -21,7 +24,7 @@ def _describe_action(trail: Trail, moment: Moment) -> str:  # noqa: PLR0912  one
     record, target = trail.write_record(moment.record), plain(moment.target, 20)
     match moment.kind:
         case "change" if not moment.record.versions:
-            return f"deletes its record {trail.write_record(moment.was.record)}"
+            return f"deletes its record with {trail.write_record(moment.was.record)}"
         case "change":
             return f"holds {record}"
         case "start":
@@ -38,7 +41,7 @@ def _describe_action(trail: Trail, moment: Moment) -> str:  # noqa: PLR0912  one
         case "hint deleted":
             return f"deletes its hint for {target}: {record}"
         case "message":
-            return f"sends {plain(moment.message, 20)} with {record} to {target}"
+            return f"sends {record} to {target}{'' if moment.message == WRITE else ', for anti-entropy'}"
         case "quorum":
             return f"has a quorum for {record}: {plain(sorted(moment.confirmed), 40)} confirmed"
         case "merge":
@@ -54,12 +57,12 @@ def _describe_action(trail: Trail, moment: Moment) -> str:  # noqa: PLR0912  one
 
 
 def describe_cause(moment: Moment) -> str:
-    """Says why a node has changed a record or stored a hint, as in `after Write from n3 (handoff)`."""
+    """Says why a node has changed a record or stored a hint, as in `after handoff from n3`."""
     purpose = "" if moment.cause == "write" else moment.cause
     if not moment.record.versions and purpose == "transfer":
         return ""
     if moment.sender:
-        return f"after {plain(moment.message, 20)} from {plain(moment.sender, 20)}{f' ({purpose})' if purpose else ''}"
+        return f"after {purpose or 'a write'} from {plain(moment.sender, 20)}"
     if purpose:
         return f"by {purpose}"
     if not moment.cause:

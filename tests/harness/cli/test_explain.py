@@ -103,7 +103,9 @@ def test_the_built_in_store_gets_clues_from_the_versions_of_its_key(tmp_path: Pa
     python("-m", "sunder", "run", "--plant", "exchange-overwrites", "--seed", "1", at=tmp_path)
     told = (tmp_path / "runs/latest/why.txt").read_text()
     assert re.search(r"put 230 = c:1 in {a:1 b:1 c:1} \(lost\)", told)
-    assert re.search(r"> .* n1 holds 149, 51 {a:1 b:1} after EntriesDone from n3 .* <- loses 230", told)
+    assert re.search(
+        r"> .* n1 holds the values 149, 51 \(clock {a:1 b:1}\) after anti-entropy from n3 +<- loses 230", told
+    )
     assert "What each replica held of k17" in (tmp_path / "runs/latest/report.html").read_text()
 
     told = python("-m", "sunder", "explain", "runs/latest", "--budget", "0", at=tmp_path).stdout

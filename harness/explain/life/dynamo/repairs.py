@@ -64,11 +64,12 @@ def _find_ignored(trail: Trail, lacking: str, sent: Sequence[Sent], healed_ns: i
                 if e.event.target == event.node and 0 <= e.event.at_ns - arrived_ns < ANSWER_NS
             )
             answers = (e for e in own if getattr(e.message, "id", None) == getattr(message, "id", 0))
-            answer, kind = next(answers, None), type(message).__name__
+            answer = next(answers, None)
+            kind = "a write" if isinstance(message, messages.Write) else "a repair of anti-entropy"
             said = f"{lacking} received {trail.subject.name} in {kind} from {event.node} at {clock(arrived_ns)}, but did not store it."
             rows: dict[Place, str] = {place: f"sends {kind} with it to {lacking}"}
             if answer is not None:
-                rows[answer.place] = f"answers {event.node} with {type(answer.message).__name__}"
+                rows[answer.place] = f"answers {event.node}"
             yield Mistake(
                 [said],
                 answer.place if answer else _look_at(trail, lacking, arrived_ns),
@@ -214,7 +215,7 @@ def _find_slow_exchange(
     rows |= {each.place: _describe(trail, each, number) for each in longest}
     said = (
         f"Anti-entropy is slow. {late.event.node} waited {duration(measure(longest))} in an exchange about token range "
-        f"{number}, until it sent {type(late.message).__name__} to {late.event.target} at {clock(late.event.at_ns)}. "
+        f"{number}, until it sent its next message to {late.event.target} at {clock(late.event.at_ns)}. "
         f"Such waits took {duration(waited_ns)} of the {duration(calm_ns)} since the last fault."
     )
     return Mistake([said], late.place, f"after a wait of {duration(measure(longest))}", rows)
@@ -258,6 +259,20 @@ def _judge_range(answer: messages.RootsDone, number: int) -> str:
     return "is busy" if number in answer.busy else EQUAL
 
 
+ACTIONS: dict[type, str] = {
+    messages.Roots: "sends the hashes of its ranges to",
+    messages.RootsDone: "compares its ranges for",
+    messages.Compare: "sends finer hashes to",
+    messages.CompareDone: "compares the finer hashes for",
+    messages.Entries: "lists its keys for",
+    messages.More: "asks for more records from",
+    messages.EntriesDone: "sends the missing records to",
+    messages.Repair: "sends a repair to",
+    messages.RepairDone: "answers the repair of",
+}
+"""What a node does with each message of anti-entropy. The receiver follows."""
+
+
 def _get_time(event: Event) -> int:
     return event.at_ns
 
@@ -293,7 +308,7 @@ def _describe(trail: Trail, sent: Sent, number: int) -> str:
         case _:
             pass
     lost = " (it does not arrive)" if sent.event.done_ns is None else ""
-    return f"sends {type(message).__name__} to {sent.event.target}{f': {detail}' if detail else ''}{lost}"
+    return f"{ACTIONS.get(type(message), 'sends a message to')} {sent.event.target}{f': {detail}' if detail else ''}{lost}"
 
 
 def _find_read(trail: Trail, lacking: str, begin: int) -> Iterator[Mistake]:

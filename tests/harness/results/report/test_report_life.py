@@ -9,6 +9,7 @@ import sample_runs
 from commands import python
 from replica_truth import check_bug
 
+from sunder.checkers.figures.counts import Figures, SiblingCounts
 from sunder.checkers.running import check_all
 from sunder.harness.explain import explanation
 from sunder.harness.explain.case import Case
@@ -58,7 +59,9 @@ def tell(text: str, evidence: Evidence) -> list[str]:
 
 
 def list_boxes(text: str) -> list[str]:
-    page = render(*judge(text), {}, title="run", command="")
+    history, result = judge(text)
+    result = msgspec.structs.replace(result, figures=Figures(siblings=SiblingCounts(answers=1)))
+    page = render(history, result, {}, title="run", command="")
     return [*dict.fromkeys(re.findall(r'<g class="box-\w*"><title>(.*?)</title>', page))]
 
 
@@ -110,9 +113,9 @@ def test_overlapping_polls_of_real_nodes_give_each_change_once() -> None:
     ]
     told = tell(put(1) + put(2) + get(2), Evidence(polls=polls))
     assert [each for each in told if " n1 holds" in each] == [
-        "At 0.005000 s, n1 holds 2 {b:1} by read repair. So it loses put 1. It had held 1 {a:1}.",
-        "0.001000 s n1 holds 1 {a:1} after a write",
-        "> 0.005000 s n1 holds 2 {b:1} by read repair <- loses 1",
+        "At 0.005000 s, n1 holds the value 2 (clock {b:1}) by read repair. So it loses put 1. It had held the value 1 (clock {a:1}).",
+        "0.001000 s n1 holds the value 1 (clock {a:1}) after a write",
+        "> 0.005000 s n1 holds the value 2 (clock {b:1}) by read repair <- loses 1",
     ]
 
 
@@ -137,7 +140,7 @@ def test_a_real_node_that_sends_a_wrong_record_is_blamed_and_not_the_one_that_me
     wrong = Record(((7, 1, 0), (8, 1, 0)), record(8, 2).versions)
     own = State(9 * MS, "write", record(7, 1)), State(5 * MS, "read", wrong, ("Write", "n2"), wrong)
     found = explain(put(1) + put(2) + get(2), Evidence(polls=[report("n1", *own), report("n2")]))
-    assert found.node == "n2" and "n2 sends Write with 2 {a:1 b:1} to n1" in found.clues[0]
+    assert found.node == "n2" and "n2 sends the value 2 (clock {a:1 b:1}) to n1" in found.clues[0]
 
 
 def test_a_coordinator_that_counts_a_quorum_for_a_record_without_the_put_is_blamed() -> None:
@@ -244,7 +247,7 @@ def test_the_store_names_its_messages_and_records() -> None:
     [
         ("hint-pop-first", "n1 deletes its hint for n3.* but n3 had not stored put 78"),
         ("no-dots", "n5 holds .* the first record that has 1 beside 33"),
-        ("merkle-keys-only", "n3 sends RootsDone to n2: range 6 is not among those that differ"),
+        ("merkle-keys-only", "n3 compares its ranges for n2: range 6 is not among those that differ"),
         ("rate-limit-in-bits", r"Anti-entropy is slow. n. waited [\d.]+ s in an exchange"),
         ("replica-acks-unsynced", "confirmed put .* before it was durable"),
     ],
