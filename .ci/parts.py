@@ -173,7 +173,12 @@ NIGHT = (
     Part(
         "firefox",
         "the reports and the pages of campaigns, in Firefox",
-        Suite("browser", "tests/harness", prefix='PYTHONPATH="$CI_CACHE/playwright-1.64"', repeats=True),
+        Suite(
+            "browser and not touch",
+            "tests/harness",
+            prefix='PYTHONPATH="$CI_CACHE/playwright-1.64"',
+            repeats=True,
+        ),
         "firefox",
     ),
     Part(

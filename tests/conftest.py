@@ -4,7 +4,7 @@ import gc
 import signal
 
 import pytest
-from browser import browser, page, scheme
+from browser import browser, page, phone, scheme
 from hypothesis import settings
 from hypothesis.internal.conjecture import providers
 from webhooks import webhook
@@ -13,7 +13,16 @@ from worlds import lent, play, stage
 from examples import FRESH
 from sunder.harness.common import masking
 
-__all__ = ["browser", "lent", "page", "play", "scheme", "stage", "webhook"]  # fixtures for every test
+__all__ = [
+    "browser",
+    "lent",
+    "page",
+    "phone",
+    "play",
+    "scheme",
+    "stage",
+    "webhook",
+]  # fixtures for every test
 
 # A test must not fail because the machine is slow, so Hypothesis gets no deadline.
 settings.register_profile("sunder", deadline=None, derandomize=not FRESH)

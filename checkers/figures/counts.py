@@ -87,6 +87,10 @@ class SiblingCounts(msgspec.Struct, frozen=True):
     most: Count = 0
     """The most values in one answer."""
 
+    @property
+    def is_judged(self) -> bool:
+        return bool(self.answers or self.unresolved or self.keys)
+
     def __add__(self, other: SiblingCounts) -> SiblingCounts:
         sums = SiblingCounts(*map(sum, zip(astuple(self), astuple(other), strict=True)))
         return replace(sums, most=max(self.most, other.most))

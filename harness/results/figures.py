@@ -6,6 +6,7 @@ from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.harness.common.wording import format_seconds
 
 LOST, SIBLINGS, CONVERGENCE = "lost writes", "unresolved siblings", "convergence"
+NO_ANSWERS = "unknown, because no answer could be judged"
 
 
 def describe_figures(figures: Figures) -> dict[str, str]:
@@ -73,8 +74,8 @@ def describe_siblings(siblings: SiblingCounts) -> str:
     >>> describe_siblings(SiblingCounts(answers=9)), describe_siblings(SiblingCounts(2, excused=5, answers=9))
     ('0', '2 (and 5 excused by truncated clocks)')
     """
-    if not (siblings.answers or siblings.unresolved or siblings.keys):
-        return "unknown, because no answer could be judged"
+    if not siblings.is_judged:
+        return NO_ANSWERS
     excused = f" (and {describe_excused(siblings)})" if siblings.excused else ""
     return f"{siblings.unresolved:,}{excused}"
 

@@ -40,6 +40,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.results import environment as surroundings
 from sunder.harness.results import next_steps, output, run_folder
+from sunder.harness.results.report import campaign_link
 from sunder.harness.results.report.charts import metrics
 from sunder.harness.results.report.page import render
 from sunder.history import capture
@@ -340,6 +341,8 @@ def write_report(
             {run_files.WHY: _join(explained.message, *explanation.write_text(explained))}
         ),
     )
+    if not file:
+        page = campaign_link.insert_link(page, campaign_link.read_link(folder / run_files.REPORT))
     run_folder.write_file(file or folder / run_files.REPORT, page)
     if _has_lost_evidence(folder, evidence):
         texts.pop(run_files.WHY, None)

@@ -17,7 +17,7 @@ from sunder.harness.campaign.render import exports, page, text
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.migrations import migrate_figures
 from sunder.harness.results.figures import describe_figures, describe_time
-from sunder.harness.results.report.agreement import chart
+from sunder.harness.results.report.agreement import in_words
 
 ENDINGS = {
     "agreed": {},
@@ -52,7 +52,7 @@ def test_a_campaign_of_one_job_says_what_its_run_says(heals, overrule):
     figure = overrule(measure(heals), "a reason")
     said, summary = describe_time(figure.time), summarize_run(figure)
     assert describe_figures(Figures(convergence=figure))["convergence"].startswith(said)
-    assert said in chart(figure) and f"Convergence: {said}" in text.markdown(summary)
+    assert said in in_words(figure) and f"Convergence: {said}" in text.markdown(summary)
     exported = exports.body(summary, "", ())
     assert exported["figures"]["dynamo"]["convergence"]["outcome"] == figure.outcome
     assert [each["agreed"] for each in exported["convergence"]] == [figure.seconds is not None]

@@ -18,6 +18,7 @@ import pytest
 from commands import command, printed, python, refused
 from failures import make_failure
 from msgspec.structs import replace
+from pages import read_tiles
 from stored_samples import STORED, unpack
 
 import sunder
@@ -136,7 +137,9 @@ def test_a_report_never_calls_the_lost_write_synced(restore, release):
     for run in (small, small.parent):
         (why := run / "why.txt").unlink(missing_ok=True)
         printed(["report", str(run)])
-        assert re.search(r"<dt>lost writes</dt><dd>[1-9]\d* of \d+ judged", (run / "report.html").read_text())
+        assert re.match(
+            r"[1-9]\d* of \d+ judged", read_tiles((run / "report.html").read_text())["Lost writes"]
+        )
         assert re.search("power", why.read_text())
         assert not re.search(r"had synced it|\(synced at", why.read_text())
 

@@ -81,6 +81,15 @@ def page(browser: Callable[[Scheme], Browser], scheme: Scheme) -> Iterator[Page]
     context.close()
 
 
+@pytest.fixture
+def phone(browser: Callable[[Scheme], Browser]) -> Iterator[Page]:
+    """A new window of 390 by 844 pixels with a touch screen. Its tests need the marker `touch`."""
+    context = browser("light").new_context(viewport={"width": 390, "height": 844}, has_touch=True)
+    context.set_default_timeout(60_000)
+    yield context.new_page()
+    context.close()
+
+
 class Seen:
     """What a page did since it was opened."""
 

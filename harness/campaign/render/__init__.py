@@ -20,7 +20,7 @@ from sunder.harness.campaign.config import Plan
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Green, find_green, list_reports
 from sunder.harness.campaign.records import AnyRecord, Reported
 from sunder.harness.campaign.render import exports, junit, page, text, webhook
-from sunder.harness.campaign.render.page import dead_links
+from sunder.harness.campaign.render.page import back_links, dead_links
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
@@ -52,6 +52,7 @@ def withdraw_results(folder: Path) -> None:
 def write_progress(plan: Plan, s: Summary, progress: str) -> None:
     """Writes the page and all summaries of a running campaign. They are worded so that they stay true if it is killed."""
     _replace(s.folder, _render_summaries(s, _describe(plan, s)) | _render_pages(s, progress))
+    back_links.link_reports(s)
 
 
 def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
@@ -68,6 +69,7 @@ def write_results(plan: Plan, s: Summary, records: Sequence[AnyRecord]) -> None:
         for entry in reversed([each for each in s.unmerged if each.is_failure and each.is_present]):
             _annotate(entry, s, green[entry.failure.system])
     _replace(s.folder, _render_pages(s))
+    back_links.link_reports(s)
     has_changed = before is None or _list_news(before) != _list_news(now)
     wishes = {"always": True, "change": has_changed, "failure": now.verdict is not Valid.VALID}
     is_wanted = wishes[plan.file.notify] and not (earlier and replace(earlier, at=now.at) == now)

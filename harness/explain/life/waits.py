@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
+from typing import NamedTuple
 
 from sunder.checkers.health.agreement import Measurement
 from sunder.harness.common.wording import clock, duration
@@ -13,6 +14,14 @@ from sunder.history.plural import count
 
 KEYS_MIN = 3
 """Fewer keys say nothing about the pace of repairs."""
+
+
+class Pause(NamedTuple):
+    """A time in which no key was repaired, since the start of a measurement."""
+
+    begin_ns: int
+    end_ns: int
+    behind: int
 
 
 def find_wait(trail: Trail, lacking: str, faults: Sequence[FaultSpan]) -> Mistake | None:
@@ -66,13 +75,24 @@ def _describe_faults(lacking: str, begin_ns: int, end_ns: int, faults: Sequence[
     return f"{said} Faults went on for {faulty}, and then {calm} passed without a fault."
 
 
+def find_longest_pause(curve: Sequence[tuple[int, int]]) -> Pause:
+    """Returns the longest time without a repair in the curve of a measurement.
+
+    >>> find_longest_pause([(0, 3), (10, 2), (90, 1), (95, 0)])
+    Pause(begin_ns=10, end_ns=90, behind=2)
+    """
+    repairs = [(at_ns, after) for (_, before), (at_ns, after) in pairwise(curve) if after < before]
+    points = pairwise([(0, curve[0][1]), *repairs, curve[-1]])
+    pauses = (Pause(begin_ns, end_ns, behind) for (begin_ns, behind), (end_ns, _) in points)
+    return max(pauses, key=lambda each: each.end_ns - each.begin_ns)
+
+
 def _describe_pace(lag: Measurement) -> Iterator[str]:
     """Tells repairs that were slow from repairs that did not run."""
     (_, behind), (end_ns, left) = lag.curve[0], lag.curve[-1]
     if behind < KEYS_MIN or not end_ns:
         return
-    repairs_ns = [at_ns for (_, before), (at_ns, after) in pairwise(lag.curve) if after < before]
-    begin_ns, until_ns = max(pairwise([0, *repairs_ns, end_ns]), key=lambda pair: pair[1] - pair[0])
+    begin_ns, until_ns, _ = find_longest_pause(lag.curve)
     said = f"At {clock(lag.began_ns)}, {count(behind, 'key')} were behind."
     if 2 * (until_ns - begin_ns) > end_ns:
         yield (

@@ -82,16 +82,24 @@ class RunData:
         complete = history.complete_ranges if history.is_excerpt else None
         return selection.select_operations(self.clients, foci, complete)
 
-    def view(self, anomaly: Anomaly) -> tuple[int, int]:
-        """Returns the period that the timeline shows for an anomaly.
+    def view(self, anomaly: Anomaly, decisive_ns: tuple[int, int] | None = None) -> tuple[int, int]:
+        """Returns the period that the timeline shows for an anomaly. It includes the moment at which the run went wrong.
 
-        In a long run, this is the stretch around the last operation in the window, because only there are all operations.
+        `decisive_ns` is that moment, if it is known. The view then leaves out the final reads that only notice it.
+        In a long run, it is the stretch around the last of these times, because only there are all operations.
         """
-        start_ns, end_ns = self.window(anomaly)
-        times = [o.invoke.time for o in self.proof(anomaly) if start_ns <= o.invoke.time <= end_ns]
+        found = self.proof(anomaly)
+        before = [o for o in found if o.index < self.history.phases.get("heal", NEVER)]
+        is_early = (decisive_ns or self.selected) and any(o.process != NEMESIS for o in before)
+        chosen = before if is_early else found
+        times = [*(t for o in chosen for t in (o.invoke.time, o.end_ns)), *(decisive_ns or ())]
+        first_ns, last_ns = min(times, default=0), max(times, default=0)
+        pad, (first, last) = max(PAD_NS, int((last_ns - first_ns) * WINDOW_SHARE)), self.span_us
+        start_ns, end_ns = max(first * 1_000, first_ns - pad), min(last * 1_000, last_ns + pad)
+        wanted = decisive_ns or [o.invoke.time for o in chosen]
         stretches = self.selected.stretches_ns if self.selected else ()
-        found = [(first, last) for first, last in stretches if any(first <= at_ns <= last for at_ns in times)]
-        return (max(start_ns, found[-1][0]), min(end_ns, found[-1][1])) if found else (start_ns, end_ns)
+        near = [(first, last) for first, last in stretches if any(first <= at_ns <= last for at_ns in wanted)]
+        return (max(start_ns, near[-1][0]), min(end_ns, near[-1][1])) if near else (start_ns, end_ns)
 
     @property
     def phases(self) -> list[tuple[str, int, int]]:
@@ -134,18 +142,3 @@ class RunData:
         """Returns the key of the anomaly. Returns None if its operations use several keys, as transactions do."""
         clients = (o for o in self.witness(anomaly) if o.process not in (NEMESIS, PROBE))
         return None if any(o.key is None for o in clients) else anomaly.key
-
-    def window(self, anomaly: Anomaly) -> tuple[int, int]:
-        """Returns the period to show around a witness, in nanoseconds.
-
-        The period covers the operations that prove the anomaly. If clients began some of them before the final heal,
-        later ones, such as final reads, are left out.
-        """
-        found = self.proof(anomaly)
-        before = [o for o in found if o.index < self.history.phases.get("heal", NEVER)]
-        chosen = before if any(o.process != NEMESIS for o in before) else found
-        times = [t for o in chosen for t in (o.invoke.time, o.end_ns)]
-        first_ns, last_ns = min(times, default=0), max(times, default=0)
-        pad = max(PAD_NS, int((last_ns - first_ns) * WINDOW_SHARE))
-        first, last = self.span_us
-        return max(first * 1_000, first_ns - pad), min(last * 1_000, last_ns + pad)

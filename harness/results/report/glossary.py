@@ -1,4 +1,4 @@
-"""Explains sunder's own terms. Each page explains those that it uses, and docs/reference/glossary.md has them all."""
+"""Explains the terms that a page uses. docs/reference/glossary.md has all that are sunder's own."""
 
 import re
 
@@ -43,17 +43,47 @@ TERMS = {
     "world": "Where the nodes run: the simulator (`sim`), lockstep, containers, your hosts or Kubernetes.",
 }
 
+FIELD_TERMS = {
+    "anomaly": "Something that the database did, and that its guarantees forbid.",
+    "anti-entropy": "Replicas compare their data in the background, and send each other what differs.",
+    "checker": "The code that judges a history against one guarantee.",
+    "convergence": "The replicas agree again after a heal. `sunder docs figures` says how its time is measured.",
+    "coordinator": "The node that carries out a client's request on the replicas.",
+    "digest": "A hash of a node's data. Nodes with equal data have equal digests.",
+    "dot": "The name of one write in a vector clock: its actor and a counter, such as `a:2`.",
+    "event": "One line of the history, such as the start or the end of an operation. Its number is its position.",
+    "failpoint": "A place in a program at which sunder injects a fault, such as a sync.",
+    "handoff": "A node delivers a hint to the replica for which it has kept it.",
+    "heal": "The end of a fault: a partition is mended, a paused node goes on, or a killed one restarts.",
+    "hint": "A write that one node keeps for a replica that it cannot reach, to deliver it later.",
+    "nemesis": "The part of sunder that injects and heals the faults.",
+    "quorum": "The replicas that must answer before a request succeeds: R of them for a read, and W for a write.",
+    "read repair": "A coordinator updates the replicas that have answered a read with old values.",
+    "replica": "A node that stores a key. The key's primary replicas are those that should store it.",
+    "seed": "The number from which all random choices of a run follow.",
+    "shrink": "To remove the faults and operations that a failure does not need.",
+    "sibling": "One of several values of a key, whose writes did not know of each other.",
+    "token range": "A part of the ring. Its keys have the same replicas.",
+    "tombstone": "The record that a delete leaves, so that older values do not return.",
+    "vector clock": "Counts the writes that a record has seen from each actor: `{a:2 b:1}` is two of a, and one of b.",
+}
+"""The words of Jepsen, of Dynamo and of testing. The docs take them as known, but a colleague who gets a page may not."""
+
 _OTHER_FORMS = {
-    "canaries": "canary",
-    "decisive": "decisive event",
-    "entries": "entry",
-    "excused": "excuse",
-    "late-": "late client",
-    "pinned": "pin",
-    "planted": "planted bug",
-    "settle": "round",
-    "unresolved": "unresolved siblings",
-    "witnesses": "witness",
+    "anomaly": "anomalies",
+    "canary": "canaries",
+    "decisive event": "decisive",
+    "entry": "entries",
+    "excuse": "excused",
+    "heal": "healed",
+    "late client": r"late-\d+",
+    "pin": "pinned",
+    "planted bug": "planted",
+    "round": "settle",
+    "shrink": "shrunk|shrinking",
+    "unresolved siblings": "unresolved",
+    "vector clock": r"clock \{\w+",
+    "witness": "witnesses",
 }
 _MARKUP = re.compile(r'<pre class="block".*?</pre>|<ol class="log".*?</ol>|<[^>]*>', re.DOTALL)
 """Matches tags, raw data and the logs of nodes, which use the same words in their own sense."""
@@ -61,7 +91,12 @@ _MARKUP = re.compile(r'<pre class="block".*?</pre>|<ol class="log".*?</ol>|<[^>]
 
 def render(*parts: Markup) -> Markup:
     """Returns a section that explains the terms that these parts of a page use."""
-    words = set(re.findall(r"[a-z][a-z-]*", _MARKUP.sub(" ", " ".join(parts)).lower()))
-    used = TERMS.keys() & {*words, *(_OTHER_FORMS.get(word, word.removesuffix("s")) for word in words)}
-    rows = labelled((term, format_message(TERMS[term])) for term in sorted(used))
-    return rows and folded_section("Terms", "What sunder's own words on this page mean.", rows)
+    terms, words = TERMS | FIELD_TERMS, _MARKUP.sub(" ", " ".join(parts)).lower()
+    used = sorted(term for term in terms if _is_used(term, words))
+    rows = labelled((term, format_message(terms[term])) for term in used)
+    return rows and folded_section("Terms", "What the words on this page mean.", rows)
+
+
+def _is_used(term: str, words: str) -> bool:
+    forms = "|".join(filter(None, (f"{term}s?", _OTHER_FORMS.get(term))))
+    return re.search(rf"(?<![a-z-])(?:{forms})(?![a-z-])", words) is not None

@@ -131,16 +131,14 @@ def heading(title: str, hint: str) -> Markup:
     return el("h4", f"{title} ", el("span", hint, class_="hint"))
 
 
-def facts(values: Mapping[str, Content]) -> Markup:
-    """Returns a list of names and their values. Names without a value are left out."""
-    shown = (el("div", el("dt", name), el("dd", v)) for name, v in values.items() if v not in (None, ""))
-    return el("dl", *shown, class_="properties")
-
-
 def labelled(rows: Iterable[tuple[str, Content]]) -> Markup:
     """Returns lines that each have a label. Those without content are left out."""
     shown = [join(el("dt", label), el("dd", content)) for label, content in rows if content]
     return el("dl", *shown, class_="labelled") if shown else Markup()
+
+
+def format_facts(facts: Iterable[tuple[str, str]]) -> Markup:
+    return labelled((label, format_message(text)) for label, text in facts if text)
 
 
 def picture(
@@ -159,10 +157,9 @@ def picture(
     )
 
 
-def figure(drawing: Markup, legend: str = "") -> Markup:
-    """Returns a diagram with its legend. On a narrow screen, it scrolls, so that its text keeps its size."""
-    scrolled = el("div", drawing, class_="scroll", tabindex=0, role="group", aria_label="Chart")
-    return el("figure", el("figcaption", legend, class_="hint") if legend else None, scrolled)
+def chart_card(title: str, legend: str, drawing: Markup) -> Markup:
+    """Returns a chart in a frame. Several of them stand side by side in an element of the class `charts`."""
+    return el("figure", heading(title, legend), el("div", drawing, class_="scroll"), class_="chart")
 
 
 def top_bar(verdict: str, title: str, sections: Iterable[str]) -> Markup:

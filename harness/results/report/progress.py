@@ -4,12 +4,17 @@ from collections.abc import Mapping, Sequence
 
 from sunder.checkers.health.digests import Catchup
 from sunder.harness.common.wording import format_seconds
-from sunder.harness.results.report.charts.bars import LEFT, RIGHT, WIDTH
+from sunder.harness.results.report.charts.bars import LEFT, MARGIN, WIDTH
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import figure, heading, picture
+from sunder.harness.results.report.parts import chart_card, picture
+
+RIGHT = WIDTH - MARGIN
 
 TOP, SWIMLANE, GAP = 4, 36, 10
 """Where the first member's swimlane begins, the height of a swimlane, and the space between two."""
+
+TARGET_MARGIN = 6
+"""A tap this near to a bar hits it."""
 
 
 def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
@@ -44,7 +49,10 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
         width = max(1 if each.seconds == 0 else 3, round(x(_find_seconds(each)) - LEFT, 1))
         kind = "late" if each.seconds is None else "behind" if each.seconds else "upper"
         shape = el("path", d=f"M{x(each.at_seconds)} {top}h{width}v{SWIMLANE}h-{width}Z", class_=kind)
-        return el("g", el("title", f"At {format_seconds(each.at_seconds)}, {node} {_describe(each)}"), shape)
+        left = x(each.at_seconds) - TARGET_MARGIN
+        target = el("rect", x=left, y=top, width=width + 2 * TARGET_MARGIN, height=SWIMLANE, class_="column")
+        title = el("title", f"At {format_seconds(each.at_seconds)}, {node} {_describe(each)}")
+        return el("g", title, target, shape)
 
     node, slowest = max(
         ((node, each) for node, own in progress.items() for each in own),
@@ -62,8 +70,8 @@ def chart(progress: Mapping[str, Sequence[Catchup]]) -> Markup:
         el("text", format_seconds(end), x=RIGHT, y=bottom + 8, text_anchor="end"),
         kind="agreement",
     )
-    legend = f"dark while the member was behind{line}"
-    return join(heading("Progress of the members", said), figure(drawing, legend))
+    legend = f"{said}; dark while the member was behind{line}"
+    return el("div", chart_card("Progress of the members", legend, drawing), class_="charts")
 
 
 def _find_seconds(each: Catchup) -> float:

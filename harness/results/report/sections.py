@@ -101,7 +101,7 @@ def _prove(number: int, anomaly: Anomaly, run: RunData, advice: Content = None) 
     if anomaly.table:
         yield _calls(anomaly.table)
     elif operations:
-        yield _operations(run.text(anomaly), operations, name)
+        yield _operations(run.text(anomaly), operations, number)
     else:
         yield el("p", "This anomaly names no operations of the history.", class_="hint")
     if anomaly.trace:
@@ -169,7 +169,7 @@ def _legend(anomaly: Anomaly) -> Markup:
     return el("ul", *rows, class_="meanings")
 
 
-def _operations(teller: WitnessText, operations: Sequence[Operation], name: str) -> Markup:
+def _operations(teller: WitnessText, operations: Sequence[Operation], number: int) -> Markup:
     """Lists the operations of the witness. Each entry also says why the proof needs this operation."""
     rows: list[Markup] = []
     for i, o in enumerate(operations, 1):
@@ -185,8 +185,14 @@ def _operations(teller: WitnessText, operations: Sequence[Operation], name: str)
                 el("span", i, class_="n"),
                 el("span", _request(o, teller), " ", outcome, class_="what"),
                 el("span", format_message(why), class_="why"),
-                el("span", f"{when}, {took}", el("span", f", event {o.index}"), class_="where"),
-                id=f"{name}-{i}",
+                el(
+                    "span",
+                    f"{when}, {took}",
+                    ", ",
+                    el("a", f"event {o.index}", href=f"#timeline&anomaly={number}&event={o.index}"),
+                    class_="where",
+                ),
+                id=f"a{number}-{i}",
             )
         )
     return el("ol", *rows, class_="story")
@@ -258,13 +264,13 @@ def faults(
     families: Sequence[str],
     left_out: Sequence[Mapping[str, Any]] = (),
     costs: Markup | None = None,
-    convergence: Markup | None = None,
+    members: Markup | None = None,
     shown: Sequence[FaultSpan] = (),
 ) -> Markup:
     """Returns a table of the faults with their evidence, or only of the `shown` ones.
 
     `left_out` contains planned faults that were not injected.
-    `costs` is the table from `costs.cost_table`, and `convergence` has the charts of the replicas and the members.
+    `costs` is the table from `costs.cost_table`, and `members` is the chart from `progress.chart`.
     """
     missing = None
     if left_out:
@@ -275,7 +281,7 @@ def faults(
         lead = "The run requested no faults."
         if families:
             lead = f"The run should have had faults ({', '.join(families)}), but none was injected."
-        return folded_section("Faults", lead, missing, convergence)
+        return folded_section("Faults", lead, missing, members)
     rows = (
         {
             "Fault": join(swatch(f.family), f.label, el("span", f.mechanism, class_="under hint")),
@@ -292,7 +298,7 @@ def faults(
     if 0 < len(shown) < len(faults):
         lead += f" The table has {len(shown):,} of them: the first ones, those near anomalies, and the first that were not verified."
     return folded_section(
-        "Faults", lead, missing, table(rows, most=FAULTS_SHOWN, row_heads=True), costs, convergence
+        "Faults", lead, missing, table(rows, most=FAULTS_SHOWN, row_heads=True), costs, members
     )
 
 

@@ -2,6 +2,7 @@
 
 import json
 import lzma
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -10,6 +11,7 @@ from campaign_scenes import day, green, red, summarize
 from commands import printed
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from pages import read_tiles
 from stored_samples import STORED
 
 import sunder
@@ -43,7 +45,10 @@ def test_the_console_the_report_and_json_show_the_same_figures(workdir):
     assert [*said] == ["lost writes", "unresolved siblings", "convergence"]
     for name, value in said.items():
         assert f"{name}: {value}" in " ".join(out.split())
-        assert f"<dt>{name}</dt><dd>{value.partition(' (')[0]}" in Path("runs/latest/report.html").read_text()
+    tiles = read_tiles(Path("runs/latest/report.html").read_text())
+    assert tiles["Lost writes"] == said["lost writes"]
+    assert tiles["Unresolved siblings"].split()[0] == said["unresolved siblings"]
+    assert f"within {tiles['Convergence'].partition(' at most')[0]}" in said["convergence"]
 
 
 def test_a_run_shows_its_stale_reads_its_most_siblings_and_its_hint_queue(workdir):
@@ -91,13 +96,18 @@ def test_every_summary_of_a_campaign_shows_the_sum_of_its_jobs(jobs):
     assert f'system="dynamo",state="unresolved"}} {unresolved}\n' in metrics
     assert f"Lost writes: {lost:,} of {judged:,} judged" in text.markdown(summary)
     assert f"unresolved siblings: {unresolved:,}" in text.markdown(summary)
-    assert f'<dt>Lost writes</dt><dd class="now">{lost:,}<' in page.render(summary)
-    assert f'<dt>Unresolved siblings</dt><dd class="now">{unresolved:,}<' in page.render(summary)
+    tiles = read_tiles(page.render(summary))
+    assert tiles["Lost writes"].startswith(f"{lost:,} of {judged:,} judged")
+    assert tiles["Unresolved siblings"].startswith(f"{unresolved:,} in ")
 
 
-def test_a_campaign_that_has_judged_no_write_does_not_say_that_none_is_lost():
-    shown = page.render(summarize([red("a", writes=WriteCounts(not_judged=944))]))
-    assert '<dd class="now">—</dd><dd>unknown, because none of 944 could be judged' in shown
+@pytest.mark.parametrize("job", [partial(red, "a"), green])
+def test_a_campaign_that_has_judged_nothing_shows_no_zero(job):
+    shown = page.render(summarize([job(writes=WriteCounts(not_judged=944), siblings=SiblingCounts())]))
+    assert read_tiles(shown) == {
+        "Lost writes": "— unknown, because none of 944 could be judged",
+        "Unresolved siblings": "— unknown, because no answer could be judged",
+    }
 
 
 def test_an_old_log_keeps_its_counts(tmp_path):
@@ -108,7 +118,7 @@ def test_an_old_log_keeps_its_counts(tmp_path):
         [report], summary = opened.select(Reported), triage(tmp_path, opened.records, {}, day(9))
     for totals in (report.figures["dynamo"], summary.figures["dynamo"]):
         assert (totals.writes.lost, totals.writes.acknowledged, totals.siblings.keys) == (7, 79, 9)
-    assert '<dt>Lost writes</dt><dd class="now">7<' in page.render(summary)
+    assert read_tiles(page.render(summary))["Lost writes"].startswith("7 ")
 
 
 def test_an_old_job_keeps_the_times_of_its_members():

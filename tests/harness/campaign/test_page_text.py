@@ -91,7 +91,7 @@ def test_the_top_says_that_a_campaign_in_between_has_tested_nothing() -> None:
 def test_lost_writes_do_not_look_like_none() -> None:
     assert "tone-" not in find(summarize(calm()), "figures")
     figures = find(summarize_all(calm(), [red("a", **measured(lost=1546))]), "figures")
-    assert '"tile tone-invalid"><dt>Lost writes' in figures
+    assert re.search('"tile tone-invalid"><dt><a[^>]*>Lost writes', figures)
     assert "Lost writes 1,546 of 2,000 judged last campaign 0" in read(figures)
 
 

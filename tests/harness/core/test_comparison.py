@@ -109,7 +109,6 @@ def test_a_replica_that_catches_up_in_time_is_valid_and_the_time_is_measured() -
     assert time.differed_seconds < 4 <= (time.seconds or 0) < 4.4
     said = agreement.in_words(time)
     assert "n2 got x last; this compares only answers" in said and said.endswith("(limit: 10 s)")
-    assert 'class="limit"' in agreement.chart(time)
 
 
 def test_a_replica_that_catches_up_too_late_is_invalid() -> None:

@@ -30,8 +30,8 @@ from sunder.harness.results.report.parts import document, titled_section, top_ba
 
 __all__ = ["file_of", "read_witness", "render", "render_preparing"]
 
-STYLES = ("base.css", "page.css", "lists.css", "campaign.css")
-SCRIPTS = ("copy.js", "common.js", "folds.js", "campaign.js", "lists.js")
+STYLES = ("base.css", "page.css", "figures.css", "lists.css", "campaign.css")
+SCRIPTS = ("copy.js", "common.js", "folds.js", "bars.js", "campaign.js", "lists.js")
 
 
 def render(s: Summary, progress: str = "") -> str:

@@ -37,7 +37,7 @@ from sunder.history.journal import read_journal
 from sunder.history.plural import count
 from sunder.history.stream import find_windowed_header
 
-ENTRIES_SHOWN, LINES_SHOWN, WITNESS_LINES_SHOWN = 8, 5, 10
+ENTRIES_SHOWN, LINES_SHOWN, WITNESS_LINES_SHOWN, WITNESS_LINES_FOLDED = 8, 5, 10, 24
 """Longer lists are folded or cut."""
 
 FILES = {"Report": run_files.REPORT, "Regression test": TEST, "Capsule for colleagues": exports.CAPSULE}
@@ -186,21 +186,28 @@ def _list_files(entry: Entry, s: Summary) -> Iterator[Markup]:
 
 def _list_links(entry: Entry, s: Summary) -> Iterator[Markup]:
     yield from _list_files(entry, s)
-    if entry.runs:
-        yield link_jobs(count(len(entry.runs), "run"), f'bug:"{entry.id}"')
+    if runs := {run.job.key for run in entry.runs}:
+        yield link_jobs(count(len(runs), "run"), f'bug:"{entry.id}"')
 
 
 def _render_witness(entry: Entry, s: Summary) -> Markup | None:
     """Renders the witness of an entry. Only the first red entries get one, because each witness loads a whole history."""
     is_wanted = any(entry is each for each in s.red[:ENTRIES_SHOWN])
-    if not (is_wanted and (lines := read_witness(entry, s))):
+    if not (is_wanted and (lines := _read_whole_witness(entry, s))):
         return None
-    proof = el("div", el("pre", dedent("\n".join(lines)), tabindex=0), class_="trace")
+    rows = [el("span", each, "\n") for each in dedent("\n".join(lines)).splitlines()]
+    first, rest = rows[:WITNESS_LINES_FOLDED], rows[WITNESS_LINES_FOLDED:]
+    proof = el("div", el("pre", *first), more(len(rest), el("pre", *rest)), class_="trace")
     return el("details", el("summary", "Witness"), proof, open=entry is s.red[0])
 
 
 def read_witness(entry: Entry, s: Summary) -> Sequence[str]:
-    """Returns the lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
+    """Returns the first lines that prove an entry, or nothing if its run is missing, damaged, or too long to load."""
+    lines = _read_whole_witness(entry, s)
+    return [*lines[:WITNESS_LINES_SHOWN], *(["..."] if lines[WITNESS_LINES_SHOWN:] else [])]
+
+
+def _read_whole_witness(entry: Entry, s: Summary) -> Sequence[str]:
     run = entry.example
     return _read_witness(s.folder.absolute() / run.folder, entry.failure, run.small and run.small.size)
 
@@ -211,6 +218,5 @@ def _read_witness(run: Path, failure: Failure, size: int | None) -> Sequence[str
     with suppress(OSError, UsageError, Malformed, LookupError):
         result, file = run_folder.read_run(run).result, run_files.find_history(run)
         for anomaly in failure.select(result.anomalies if result and not find_windowed_header(file) else ()):
-            lines = witness_lines(anomaly, read_journal(file), proof=False)
-            return [*lines[:WITNESS_LINES_SHOWN], *(["..."] if lines[WITNESS_LINES_SHOWN:] else [])]
+            return witness_lines(anomaly, read_journal(file), proof=False)
     return ()

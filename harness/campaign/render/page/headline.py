@@ -9,7 +9,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.render import regressions, text
-from sunder.harness.campaign.render.page import self_test, unplanted
+from sunder.harness.campaign.render.page import planted, self_test
 from sunder.harness.campaign.render.page.bugs import RESUME, link_entry
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.regressions import link_regression
@@ -21,17 +21,21 @@ from sunder.history.plural import count
 
 
 def render(s: Summary, progress: str) -> Markup:
-    commit, planted = name_commit(s.started), {each.planted_bug for each in s.started.configurations.values()}
+    commit, bugs = name_commit(s.started), {each.planted_bug for each in s.started.configurations.values()}
     about = [f"campaign {s.started.campaign}", format_time(s.started.at), commit and f"commit {commit}"]
-    about += [f"planted bug {name}" for name in sorted(filter(None, planted))]
+    about += [f"planted bug {name}" for name in sorted(filter(None, bugs))]
     about += [f"pull request against {s.started.base[:10]}"] if s.started.base else []
     warnings = (
         join(" ", el("span", format_message(each), class_="warning")) for each in text.list_warnings(s)
     )
     said, command = _advise(s)
+    with_bugs = planted.list_planted(s)
     rows = {
-        "Changes": _compare_with_base(s) if s.started.base else _compare_with_previous(s),
-        "Without the bug": join(*(unplanted.compare(s, name) for name in planted if name)),
+        "Changes": _compare_with_base(s)
+        if s.started.base
+        else _compare_with_previous(s, has_planted=bool(with_bugs)),
+        "Without the bug": join(*(planted.compare(s, name) for name in bugs if name)),
+        "Planted": with_bugs,
         "Jobs": _describe_jobs(s),
         "Left out": join(capitalize(text.describe_left_out(s))),
         "Fixed": join(*(format_message(f"{each} ") for each in text.list_fixes(s))),
@@ -95,9 +99,10 @@ def _compare_with_base(s: Summary) -> Markup:
     )
 
 
-def _compare_with_previous(s: Summary) -> Markup:
+def _compare_with_previous(s: Summary, *, has_planted: bool) -> Markup:
     if (previous := s.previous) is None:
-        return join("No earlier campaign has results. ", _name_entries("New", s.red))
+        which = " without a planted bug" if has_planted else ""
+        return join(f"No earlier campaign{which} has results. ", _name_entries("New", s.red))
     then, now = name_commit(previous.started), name_commit(s.started)
     is_same = previous.started.revision == s.started.revision
     commit = ", same commit" if is_same and now else f", {then}"

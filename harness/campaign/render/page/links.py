@@ -31,9 +31,13 @@ def locate_report(job: Outcome) -> str | None:
     return f"{quote(job.run)}/{run_files.REPORT}" if job.run else None
 
 
+def locate_jobs(search: str, order: str = "") -> str:
+    return f"#jobs={quote(search)}" + (f"&jobs.sort={order}" if order else "")
+
+
 def link_jobs(words: Content, search: str) -> Markup:
     """Returns a link to the jobs that this search finds."""
-    return el("a", words, href=f"#jobs={quote(search)}")
+    return el("a", words, href=locate_jobs(search))
 
 
 def link_job(words: Content, job: Outcome) -> Markup:

@@ -3,50 +3,39 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple
 
 from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE, describe_exceptions
-from sunder.harness.campaign.records import Convergence, Totals
-from sunder.harness.campaign.render.page.links import link_job
+from sunder.harness.campaign.records import Totals
+from sunder.harness.campaign.render.page.links import link_job, locate_jobs
 from sunder.harness.campaign.triage import Longest, Summary
 from sunder.harness.common.wording import format_seconds
-from sunder.harness.results.figures import describe_excused, describe_judged
-from sunder.harness.results.report.markup import Content, Markup, el
-from sunder.harness.results.report.parts import format_message, icon
+from sunder.harness.results.report.markup import Markup, el
+from sunder.harness.results.report.parts import format_message
+from sunder.harness.results.report.tiles import (
+    LOST,
+    SIBLINGS,
+    UNKNOWN,
+    Tile,
+    count_lost,
+    count_unresolved,
+    draw_tiles,
+    format_time,
+    make_lost_tile,
+    make_siblings_tile,
+)
 from sunder.history.plural import count
 
-LOST, SIBLINGS = "Lost writes", "Unresolved siblings"
 MEDIAN, LONGEST, DOWNTIME = "Median convergence", "Longest convergence", "Longest outage"
 
-
-class Tile(NamedTuple):
-    title: str
-    value: str
-    note: Content
-    tone: Valid | None = None
+FIELDS = {LOST: "lost", SIBLINGS: "unresolved", MEDIAN: "convergence"}
+"""The field in the list of jobs for each tile that links to it."""
 
 
 def read_counts(totals: Totals) -> dict[str, int | None]:
     """Returns the lost writes and the unresolved siblings by their titles. A count is None if nothing was judged."""
-    writes, siblings = totals.writes, totals.siblings
-    return {
-        LOST: writes.lost if writes and (writes.judged or totals.passed) else None,
-        SIBLINGS: siblings.unresolved if siblings else None,
-    }
-
-
-def format_longest(time: Convergence) -> str:
-    match time.outcome:
-        case TimeOutcome.AGREED | TimeOutcome.LOST:
-            return format_seconds(time.longest_seconds)
-        case TimeOutcome.INTERRUPTED:
-            return f"≥ {format_seconds(time.longest_seconds)}"
-        case TimeOutcome.NEVER:
-            return "never"
-        case TimeOutcome.UNMEASURED:
-            return "not measured"
+    return {LOST: count_lost(totals.writes), SIBLINGS: count_unresolved(totals.siblings)}
 
 
 def render(s: Summary) -> Markup:
@@ -59,26 +48,27 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
     time = s.figures[system].convergence
     slowest = next((e for e in s.convergence if time and (e.system, e.kind) == (system, time.outcome)), None)
     outage = next((each for each in s.outages if each.system == system), None)
-    tiles = [*_list_tiles(s.figures[system], worse, slowest, outage)]
+    jobs = {job.key for job in s.jobs}
+    failures = [each for each in s.red if each.is_failure and each.failure.system == system]
+    tiles = [
+        _link_tile(each, system)
+        for each in _list_tiles(s.figures[system], worse, slowest, outage, is_red=bool(failures))
+    ]
     earlier = s.previous.report.figures.get(system, Totals()) if s.previous else Totals()
     before = {each.title: each.value for each in _list_tiles(earlier)}
 
-    def draw(tile: Tile) -> Markup:
-        was = el("b", before.get(tile.title, "—"))
-        mark = "harness-error" if tile.tone is Valid.UNKNOWN else tile.tone  # an exclamation mark
-        return el(
-            "div",
-            el("dt", tile.title),
-            el("dd", tile.value, mark and icon(mark), class_="now"),
-            el("dd", tile.note),
-            s.previous and el("dd", "last campaign ", was, class_="before"),
-            class_=f"tile tone-{tile.tone}" if tile.tone else "tile",
-        )
-
+    if s.previous:
+        tiles = [each._replace(before=before.get(each.title, UNKNOWN)) for each in tiles]
     if tiles and len(s.figures) > 1:
         yield el("h3", system)
     if tiles:
-        yield el("dl", *map(draw, tiles), class_="tiles")
+        yield draw_tiles(tiles)
+    if tiles and any(run.job.key not in jobs for each in failures for run in each.all_runs):
+        yield el(
+            "p",
+            "The figures count only this campaign's jobs. The bugs below also have other runs.",
+            class_="hint",
+        )
     if advice := s.figures[system].advice:
         yield el(
             "p", format_message(f"Some of these times compare only answers, so {advice}."), class_="hint"
@@ -92,22 +82,30 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
         yield el("p", format_message(f"{about} {slowest.job.came_last}."), class_="hint")
 
 
+def _link_tile(tile: Tile, system: str) -> Tile:
+    """Links a figure to the jobs that it sums up, the worst first."""
+    field = FIELDS.get(tile.title)
+    return tile._replace(href=field and locate_jobs(f'system:"{system}" {field}:any', order=f"-{field}"))
+
+
 def _list_tiles(
-    figures: Totals, worse: Sequence[str] = (), slowest: Longest | None = None, outage: Longest | None = None
+    figures: Totals,
+    worse: Sequence[str] = (),
+    slowest: Longest | None = None,
+    outage: Longest | None = None,
+    *,
+    is_red: bool = False,
 ) -> Iterator[Tile]:
     """Yields what a system has measured. `worse` has the measures that have an open regression."""
-    counts = read_counts(figures)
     if writes := figures.writes:
-        yield _make_tile(LOST, counts[LOST], describe_judged(writes))
+        yield make_lost_tile(writes, is_red=is_red)
     if siblings := figures.siblings:
-        excused = f"and {describe_excused(siblings)}; " if siblings.excused else ""
-        yield _make_tile(
-            SIBLINGS, counts[SIBLINGS], f"{excused}{count(siblings.keys, 'key')} ended with siblings"
-        )
+        yield make_siblings_tile(siblings)
     if time := figures.convergence:
         tone, heals = Valid.UNKNOWN if CONVERGENCE in worse else None, count(time.rounds, "heal")
         if (median := time.median_seconds) is not None:
-            yield Tile(MEDIAN, format_seconds(median), f"after {heals} with something to repair", tone)
+            note = f"after {heals} with {'something' if time.p99_seconds != 0 else 'nothing'} to repair"
+            yield Tile(MEDIAN, format_seconds(median), note, tone)
         # Replicas that never agreed are no failure by themselves, because a database need not guarantee that they do.
         note = "; ".join(describe_exceptions(time)) or "in the slowest job"
         if (
@@ -116,7 +114,7 @@ def _list_tiles(
             and slowest.job.verdict is Valid.INVALID
         ):
             tone = Valid.INVALID
-        yield Tile(LONGEST, format_longest(time), link_job(note, slowest.job) if slowest else note, tone)
+        yield Tile(LONGEST, format_time(time.longest), link_job(note, slowest.job) if slowest else note, tone)
     if members := figures.members:
         value, tone = (
             ("never", Valid.INVALID) if members.never else (format_seconds(members.longest_seconds), None)
@@ -130,7 +128,3 @@ def _list_tiles(
             else "clients were always served"
         )
         yield Tile(DOWNTIME, format_seconds(figures.outage_seconds), note, tone)
-
-
-def _make_tile(title: str, number: int | None, note: str) -> Tile:
-    return Tile(title, "—" if number is None else f"{number:,}", note, Valid.INVALID if number else None)

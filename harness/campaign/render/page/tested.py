@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.checkers.health.agreement import TimeOutcome
+from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import coverage
-from sunder.harness.campaign.records import Outcome
+from sunder.harness.campaign.records import Outcome, Sighting
 from sunder.harness.campaign.render.page.functions import render_unreached
 from sunder.harness.campaign.render.page.links import link_job, locate_report
 from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
@@ -21,16 +21,17 @@ from sunder.harness.common.wording import format_seconds
 from sunder.harness.reproduce.determinism import SAME
 from sunder.harness.results import next_steps, run_folder
 from sunder.harness.results.report import lists
-from sunder.harness.results.report.charts.bars import Bar, draw_bars
+from sunder.harness.results.report.charts.bars import Bar, draw_bar_chart
 from sunder.harness.results.report.markup import Content, Markup, el, join
 from sunder.harness.results.report.parts import folded_list, format_message, heading, labelled, table
+from sunder.harness.results.report.tiles import count_lost, count_unresolved, format_time
 from sunder.history.plural import count
 
 JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40
 """Longer lists are cut or folded."""
 
-CHART_WIDTH, CHART_MARGIN = 376, 6
-"""Three charts fit beside each other, and one fits on a phone."""
+FIGURES = {"lost": "Lost", "unresolved": "Unresolved", "convergence": "Convergence"}
+NO_FIGURE = "A job has no figure if its workload has none, or if its seed has chosen options that give up that guarantee."
 
 BOUNDS_SECONDS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 20, 60)
 """In a histogram, each time counts for the first of these bounds that it does not exceed."""
@@ -52,17 +53,6 @@ def render(s: Summary) -> Markup:
 def fold(title: str, *content: Content, name: str | None = None) -> Markup:
     summary = el("summary", el("h3", title))
     return el("details", summary, *content, class_="fold", id=name) if any(content) else Markup()
-
-
-def draw_chart(
-    title: str,
-    legend: str,
-    bars: Sequence[Bar],
-    format_value: Callable[[float], str],
-    width: int = CHART_WIDTH,
-) -> Markup:
-    chart = draw_bars(title, bars, format_value, width=width, right=width - CHART_MARGIN)
-    return el("figure", heading(title, legend), el("div", chart, class_="scroll"), class_="chart")
 
 
 def describe_counts(counts: Mapping[Valid, int]) -> str:
@@ -146,12 +136,14 @@ def _draw_histogram(title: str, system: str, legend: str, times: Sequence[float 
         )
 
     bars = [make_bar(at, *each) for at, each in enumerate(buckets)]
-    return draw_chart(f"{title} of {system}", legend, bars, "{:,.0f}".format)
+    return draw_bar_chart(f"{title} of {system}", legend, bars, "{:,.0f}".format)
 
 
 def list_jobs(s: Summary) -> lists.List:
     order = {verdict: place for place, verdict in enumerate((*PRECEDENCE, None))}
-    jobs = sorted([*s.jobs, *s.unfinished], key=lambda each: order[each.verdict])
+    # An entry also counts the failed runs that were made to shrink or repeat a job.
+    others = {run.job.key: run.job for e in s.entries for run in e.runs if isinstance(run.job, Sighting)}
+    jobs = sorted([*s.jobs, *s.unfinished, *others.values()], key=lambda each: order[each.verdict])
     entries, make_run_command = defaultdict[object, list[str]](list), cache(run_folder.command_of)
     for entry in s.entries:
         for run in entry.runs:
@@ -162,14 +154,18 @@ def list_jobs(s: Summary) -> lists.List:
             command = next_steps.make_command("replay", s.folder / job.run, job.settings)
         else:
             command = f"{make_run_command(replace(job.settings, seed=None))} --seed {job.settings.seed}"
+        is_job = not isinstance(job, Sighting)
         about = {
-            "id": f"{job.configuration} seed {job.settings.seed}",
+            "id": f"{job.configuration} seed {job.settings.seed}" if is_job else job.run,
             "href": locate_report(job),
             "verdict": job.verdict or "unfinished",
-            "job": job.configuration,
+            "job": job.configuration if is_job else f"no job: a repetition of {job.configuration}",
             "seed": job.settings.seed,
             "result": job.message,
             "seconds": round(job.seconds, 2),
+            "lost": count_lost(job.writes),
+            "unresolved": count_unresolved(job.siblings),
+            **_describe_time(job.convergence),
             "system": job.settings.system,
             "world": job.settings.world,
             "bug": entries.get(job.key),
@@ -179,8 +175,16 @@ def list_jobs(s: Summary) -> lists.List:
         }
         return {name: value for name, value in about.items() if value not in (None, "")}
 
-    rows, total = [*map(describe, jobs[:JOBS_MAX])], count(len(jobs), "job")
+    rows, total = [*map(describe, jobs[:JOBS_MAX])], count(len(jobs) - len(others), "job")
     title = f"The first {JOBS_MAX:,} of {total}" if len(jobs) > JOBS_MAX else f"All {total}"
     title += f" ({len(s.unfinished):,} unfinished)" if s.unfinished else ""
-    columns = {"verdict": "Verdict", "job": "Job", "seed": "Seed", "result": "Result", "seconds": "Duration"}
-    return lists.List(title=title, lead="Failures come first.", columns=columns, rows=rows)
+    title += f", and {count(len(others), 'other run')}" if others else ""
+    figures = {name: words for name, words in FIGURES.items() if any(name in row for row in rows)}
+    columns = {"verdict": "Verdict", "job": "Job", "seed": "Seed", "result": "Result"}
+    lead = "Failures come first." + (f" {NO_FIGURE}" if figures else "")
+    return lists.List(title=title, lead=lead, columns=columns | figures | {"seconds": "Duration"}, rows=rows)
+
+
+def _describe_time(time: Time | None) -> dict[str, Any]:
+    """The list sorts by `convergence`, which is in seconds, and shows `convergence_text` in its place."""
+    return {"convergence": time.seconds, "convergence_text": format_time(time)} if time else {}

@@ -10,13 +10,13 @@ from sunder.harness.campaign.figures import CONVERGENCE, HINTS, OUTAGE, STALE_RE
 from sunder.harness.campaign.figures import SIBLINGS as MOST_SIBLINGS
 from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
-from sunder.harness.campaign.render.page.measures import DOWNTIME, LOST, SIBLINGS, format_longest, read_counts
-from sunder.harness.campaign.render.page.tested import CHART_WIDTH, describe_counts, draw_chart, fold
+from sunder.harness.campaign.render.page.measures import DOWNTIME, read_counts
+from sunder.harness.campaign.render.page.tested import describe_counts, fold
 from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.figures import describe_reads, format_share
-from sunder.harness.results.report import lists
-from sunder.harness.results.report.charts.bars import Bar
+from sunder.harness.results.report import lists, tiles
+from sunder.harness.results.report.charts.bars import WIDTH, Bar, draw_bar_chart
 from sunder.harness.results.report.markup import Markup, el
 from sunder.harness.results.report.parts import titled_section
 
@@ -61,7 +61,7 @@ def render(s: Summary) -> Markup:
     year = None
     if len(nights) > RECENT:
         year = fold(f"The last {len(nights)} campaigns", *_draw_charts(nights, LONG_WIDTH))
-    return titled_section("Trend", lead, *_draw_charts(recent, CHART_WIDTH), year)
+    return titled_section("Trend", lead, *_draw_charts(recent, WIDTH), year)
 
 
 def _draw_charts(nights: Sequence[Night], width: int) -> Iterator[Markup]:
@@ -70,7 +70,7 @@ def _draw_charts(nights: Sequence[Night], width: int) -> Iterator[Markup]:
 
     def draw(series: Series) -> Markup:
         bars = [_label_bar(*pair, is_daily=is_daily) for pair in zip(series.bars, nights, strict=True)]
-        return draw_chart(series.title, series.legend, bars, series.format_value, width)
+        return draw_bar_chart(series.title, series.legend, bars, series.format_value, width=width)
 
     jobs, *figures = _list_series(nights)
     shown = [jobs, *(each for each in figures if any(bar.upper for bar in each.bars))]
@@ -126,7 +126,7 @@ def _list_figures(system: str, nights: Sequence[Night]) -> Iterator[Series]:
             marked.append(worse if is_worse else bar)
         return marked
 
-    for title in (LOST, SIBLINGS):
+    for title in (tiles.LOST, tiles.SIBLINGS):
         bars = [_read_count(read_counts(each)[title]) for each in figures]
         yield Series(title, "in all jobs", _format_count, bars)
     times = mark_worse(CONVERGENCE, map(_read_convergence, figures))
@@ -164,7 +164,7 @@ def _read_count(number: int | None) -> Bar:
 def _read_convergence(figures: Totals) -> Bar:
     if (time := figures.convergence) is None:
         return UNMEASURED
-    longest = ", ".join([f"longest {format_longest(time)}", *describe_exceptions(time)])
+    longest = ", ".join([f"longest {tiles.format_time(time.longest)}", *describe_exceptions(time)])
     if time.median_seconds is None:
         has_none = time.never or time.interrupted or time.unmeasured
         return Bar(longest if has_none else f"median and 99th percentile not recorded, {longest}", 0, None)

@@ -1,4 +1,4 @@
-// The page of a campaign: it follows a campaign that still runs, and lets the arrow keys move through a chart.
+// The page of a campaign: it follows a campaign that still runs.
 
 const RELOAD_SECONDS = 20;
 // A campaign that has not written its page for this long may have been killed.
@@ -19,20 +19,3 @@ function follow(notice) {
 }
 
 document.querySelectorAll("[data-written]").forEach(follow);
-
-// The tab key stops once in each chart, at its last bar.
-for (const chart of document.querySelectorAll(".chart svg")) {
-  const links = [...chart.querySelectorAll("a")];
-  for (const link of links.slice(0, -1)) link.tabIndex = -1;
-  chart.addEventListener("keydown", (event) => {
-    const at = links.indexOf(event.target);
-    const next = links[{ ArrowLeft: at - 1, ArrowRight: at + 1, Home: 0, End: links.length - 1 }[event.key]];
-    if (!next) return;
-    event.preventDefault();
-    next.focus();
-  });
-  // Browsers show the title of a bar only to a mouse.
-  const caption = chart.closest(".chart").appendChild(node("p", { class: "hint", "aria-hidden": true }));
-  chart.parentElement.addEventListener("focusin", ({ target }) => { if (links.includes(target)) caption.textContent = target.firstChild.textContent; });
-  chart.parentElement.addEventListener("focusout", () => { caption.textContent = ""; });
-}

@@ -17,6 +17,11 @@ function relocate(command) {
   );
 }
 
+// A report that was taken out of its campaign's folder cannot lead back.
+for (const link of document.querySelectorAll("a[data-run]")) {
+  if (!decodeURIComponent(location.pathname).includes(`/${link.dataset.run}/`)) link.remove();
+}
+
 for (const command of document.querySelectorAll(".command code")) {
   // Browsers would also wrap after each hyphen of an option.
   const parts = relocate(command.textContent).split(/([^\s,]+,?)/);

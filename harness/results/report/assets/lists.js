@@ -5,26 +5,29 @@ const MARKS = { invalid: "✕", "harness-error": "!", unknown: "?", unfinished: 
 
 const present = (value) => [value].flat().filter((one) => one !== null && one !== undefined && one !== "").map(String);
 
-function ofField(key, word) {
+// A word that is the whole value of some row finds only such rows. So the id of a bug does not find longer ids.
+function ofField(key, word, rows) {
   if (key === "after") return (row) => row.started.toLowerCase() >= word;
   if (key === "before") return (row) => row.started.toLowerCase() < word;
   const range = /^(\d+)\.\.(\d+)$/.exec(word);
+  const read = (row) => present(row[key]).map((value) => value.toLowerCase());
+  const isWhole = rows.some((row) => read(row).includes(word));
   return (row) => {
-    const values = present(row[key]).map((value) => value.toLowerCase());
+    const values = read(row);
     if (word === "any" || word === "none") return values.length > 0 === (word === "any");
     if (range) return values.some((value) => +value >= +range[1] && +value <= +range[2]);
     // Paths, labels and sentences consist of several words.
-    return values.some((value) => value === word || (/[ /=]/.test(value) && value.includes(word)));
+    return values.some((value) => value === word || (!isWhole && /[ /=]/.test(value) && value.includes(word)));
   };
 }
 
 // Turns a query into a function that says whether a row matches. `fields` are the known keys.
-function matcher(query, fields) {
+function matcher(query, fields, rows) {
   const tests = [];
   for (const [, minus, key, quoted, plain] of query.matchAll(/(-?)(?:([A-Za-z][A-Za-z_-]*):)?(?:"([^"]*)"?|(\S+))/g)) {
     const word = (quoted ?? plain).toLowerCase();
     if (key && !fields.includes(key.toLowerCase())) throw new Error(`There is no field ${key}. Choose one of ${fields.join(", ")}.`);
-    const test = key ? ofField(key.toLowerCase(), word) : (row) => (row._text ??= Object.values(row).flat().join(" ").toLowerCase()).includes(word);
+    const test = key ? ofField(key.toLowerCase(), word, rows) : (row) => (row._text ??= Object.values(row).flat().join(" ").toLowerCase()).includes(word);
     tests.push(minus ? (row) => !test(row) : test);
   }
   return (row) => tests.every((test) => test(row));
@@ -43,7 +46,7 @@ function shown(name, value) {
 function compared(a, b, names) {
   const table = node("table", {}, node("tr", {}, ...["", "A", "B"].map((title) => node("th", {}, title))));
   for (const name of names) {
-    const [first, second] = [present(a[name]), present(b[name])];
+    const [first, second] = [a, b].map((row) => present(row[`${name}_text`] ?? row[name]));
     if (String(first) === String(second)) continue;
     const several = Array.isArray(a[name]);
     const only = (mine, other) => (several ? mine.filter((value) => !other.includes(value)).join("\n") : shown(name, mine.length ? (name === "seconds" ? +mine[0] : mine[0]) : ""));
@@ -53,7 +56,7 @@ function compared(a, b, names) {
 }
 
 function list(root, name, { columns, rows }) {
-  const fields = [...new Set(rows.flatMap(Object.keys))].filter((field) => field !== "id" && field !== "href");
+  const fields = [...new Set(rows.flatMap(Object.keys))].filter((field) => field !== "id" && field !== "href" && !field.endsWith("_text"));
   const known = [...fields, ...(fields.includes("started") ? ["after", "before"] : [])];
   const chosen = new URLSearchParams(location.hash.slice(1));
   let order = chosen.get(`${name}.sort`) ?? "", picked = chosen.getAll(`${name}.pick`), most = SHOWN;
@@ -72,13 +75,12 @@ function list(root, name, { columns, rows }) {
   root.append(search, help, chips, comparison, node("div", { class: "scroll" }, node("table", { class: "list" }, node("thead", {}, node("tr", {}, node("th", {}), ...heads)), body)), more);
 
   function remember() {
-    const hash = new URLSearchParams(location.hash.slice(1));
+    const hash = new URLSearchParams(readAddress().choices), before = String(hash);
     for (const key of [name, `${name}.sort`, `${name}.pick`]) hash.delete(key);
     if (search.value.trim()) hash.set(name, search.value.trim());
     if (order) hash.set(`${name}.sort`, order);
     for (const id of picked) hash.append(`${name}.pick`, id);
-    for (const [key, value] of [...hash]) if (!value) hash.delete(key); // the name of a section
-    history.replaceState(null, "", `#${hash}`);
+    if (String(hash) !== before) history.replaceState(null, "", `#${hash}`);
   }
 
   function line(row) {
@@ -89,7 +91,7 @@ function list(root, name, { columns, rows }) {
       draw();
     });
     const cells = Object.keys(columns).map((field, i) => {
-      const value = shown(field, row[field]);
+      const value = shown(field, row[`${field}_text`] ?? row[field]);
       return node("td", { class: `field-${field}`, "data-title": columns[field] }, i === 1 && row.href ? node("a", { href: row.href }, value) : value);
     });
     const rest = fields.filter((field) => !(field in columns) && present(row[field]).length);
@@ -106,7 +108,7 @@ function list(root, name, { columns, rows }) {
   function draw() {
     let found = [];
     try {
-      found = rows.filter(matcher(search.value, known));
+      found = rows.filter(matcher(search.value, known, rows));
       search.setCustomValidity("");
     } catch (problem) {
       search.setCustomValidity(problem.message);
@@ -147,13 +149,14 @@ async function main() {
   for (const root of document.querySelectorAll("[data-list]")) {
     const name = root.dataset.list, details = root.closest("details");
     // A shared address opens the list that it searches or compares. Other folded lists are drawn when the reader opens them.
-    if (chosen.has(name) || chosen.has(`${name}.pick`)) details.open = true;
+    if ([name, `${name}.sort`, `${name}.pick`].some((key) => chosen.has(key))) details.open = true;
     if (details.open) list(root, name, lists[name]);
     else details.addEventListener("toggle", () => list(root, name, lists[name]), { once: true });
-    if (chosen.has(name)) details.scrollIntoView();
+    if (chosen.has(name) && !readAddress().id) details.scrollIntoView();
   }
+  if (readAddress().choices) unfold(); // again, because the lists have moved all that follows them
   // Links to a search in this page change only the address.
-  addEventListener("hashchange", () => { if (location.hash.includes("=")) location.reload(); });
+  addEventListener("hashchange", () => { if (readAddress().choices && !readAddress().id) location.reload(); });
 }
 
 // Tests and screenshots wait for this attribute.

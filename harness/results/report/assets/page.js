@@ -9,8 +9,14 @@ function detailsPanel(run, onClose) {
     close.addEventListener("click", onClose);
     box.replaceChildren(node("header", {}, node("strong", {}, name), close), ...content);
   }
-  return (i, fault = -1) => {
-    box.hidden = i < 0 && fault < 0;
+  const table = (rows) => node("dl", {}, ...rows.filter(([, value]) => value).flatMap(([name, value]) => [node("dt", {}, name), node("dd", {}, value)]));
+  return (i, fault, cited) => {
+    box.hidden = i < 0 && fault < 0 && cited < 0;
+    if (cited >= 0) {
+      const { name, text, at, lines } = run.cited[cited];
+      fill(name, table([["shows", text], ["invoked at", `${seconds(at, 1)} s`], ["event", `${lines[0]} in history.jsonl`]]));
+      return;
+    }
     if (fault >= 0) {
       const { label, description } = run.faults[fault];
       fill(label, ...description.split("\n").map((line) => node("p", {}, line)));
@@ -31,9 +37,7 @@ function detailsPanel(run, onClose) {
       ["took", run.type[i] === OPEN ? "never completed" : lasting(run.took[i])],
       ["event", `${run.line[i]} in history.jsonl`],
     ];
-    const list = node("dl", {});
-    for (const [name, value] of rows) if (value) list.append(node("dt", {}, name), node("dd", {}, value));
-    fill(run.words.f[run.f[i]], list);
+    fill(run.words.f[run.f[i]], table(rows));
   };
 }
 
@@ -53,11 +57,14 @@ function timeline(root, run) {
   const chosen = node("select", { "aria-label": "Anomaly" }, ...run.anomalies.map((a, i) => node("option", { value: i + 1 }, `anomaly ${i + 1}`)));
   const { controls, input, apply: applyFilters } = filters(run);
 
+  // What the address says, or will say when the timer ends.
+  let section = "timeline", choices = "", timer = 0;
+
   function apply() {
     applyFilters();
     operations.arrange();
     const anomaly = run.anomalies[chosen.value - 1];
-    run.witness = anomaly ? anomaly.operations.map((o) => ({ ...o, position: run.line.indexOf(o.line) })) : [];
+    run.witness = anomaly ? anomaly.operations.map((o) => ({ ...o, position: run.line.indexOf(o.line), cited: run.cited.findIndex(({ lines }) => lines[0] === o.line) })) : [];
     stack.resize();
   }
 
@@ -66,12 +73,20 @@ function timeline(root, run) {
     if (chosen.value > 1) parts.set("anomaly", chosen.value);
     for (const name of FILTERS) if (input[name].value) parts.set(name, input[name].value);
     if (stack.selected >= 0) parts.set("event", run.line[stack.selected]);
+    if (stack.cited >= 0) parts.set("event", run.cited[stack.cited].lines[0]);
     if (stack.fault >= 0) parts.set("fault", stack.fault + 1);
     // Without a view, an address with only an anomaly or an event would open zoomed in on it.
     if (parts.size || String(stack.view) !== String(stack.home)) stack.view.forEach((us, i) => parts.set(["from", "to"][i], (us / 1e6).toFixed(6)));
-    clearTimeout(remember.later);
-    // Browsers limit how often a page may change its address.
-    remember.later = setTimeout(() => history.replaceState(null, "", `#timeline&${parts}`), 200);
+    choices = String(parts);
+    clearTimeout(timer);
+    timer = setTimeout(writeAddress, 200); // browsers limit how often a page may change its address
+  }
+
+  function writeAddress() {
+    clearTimeout(timer);
+    if (timer) history.replaceState(null, "", `#${section}&${choices}`);
+    timer = 0;
+    section = "timeline";
   }
 
   // Shows what the parts of an address ask for. An anomaly without other parts is shown with the operations on its key.
@@ -83,31 +98,40 @@ function timeline(root, run) {
     apply();
     const view = ["from", "to"].map((name) => parts.get(name) * 1e6), hasView = parts.has("from") && view.every(Number.isFinite);
     stack.show(alone ? anomaly.window : hasView ? view : stack.home);
-    const isEvent = parseSearch(run, `event ${parts.get("event")}`), fault = parts.get("fault") - 1;
+    const search = { events: [+(parts.get("event") ?? -1)], patterns: [] }, isEvent = matchOperations(run, search);
     const operation = parts.has("event") ? run.line.findIndex((_, i) => isEvent(i)) : -1;
-    if (operation >= 0 && !hasView) stack.zoomTo(operation); else stack.select(operation, run.faults[fault] ? fault : -1);
+    const [cited = -1] = findCited(run, search), fault = parts.get("fault") - 1;
+    if (operation >= 0 && !hasView) stack.zoomTo(operation);
+    else if (cited >= 0 && !hasView) stack.zoomToCited(cited);
+    else stack.select(operation, run.faults[fault] ? fault : -1, cited);
   }
 
   function open() {
-    const [section, ...rest] = location.hash.slice(1).split("&");
-    if (section === "timeline" && rest.length) show(new URLSearchParams(rest.join("&")));
+    const address = readAddress();
+    if (!address.choices || address.choices === choices) return;
+    section = address.id;
+    show(new URLSearchParams(address.choices));
   }
 
   function selectNextMatch() {
-    const later = run.hidden.indexOf(0, stack.selected + 1), next = later < 0 ? run.hidden.indexOf(0) : later;
-    if (next >= 0) stack.zoomTo(next);
+    // The cited probes follow the operations of the clients.
+    const later = stack.cited < 0 ? run.hidden.indexOf(0, stack.selected + 1) : -1, first = run.hidden.indexOf(0);
+    const cited = run.foundCited.find((at) => at > stack.cited) ?? (first < 0 ? run.foundCited[0] : undefined);
+    if (later < 0 && cited !== undefined) stack.zoomToCited(cited);
+    else if (first >= 0) stack.zoomTo(later < 0 ? first : later);
   }
 
   const showDetails = detailsPanel(run, () => stack.select(-1));
-  const onSelect = (operation, fault) => { showDetails(operation, fault); remember(); };
+  const onSelect = (...selected) => { showDetails(...selected); remember(); };
   const stack = new Stack(root, run, panels, [...(run.anomalies.length > 1 ? [chosen] : []), ...controls], onSelect, remember);
   chosen.addEventListener("change", () => show(new URLSearchParams({ anomaly: chosen.value })));
   for (const field of Object.values(input)) field.addEventListener("input", () => { apply(); remember(); });
   input.find.addEventListener("keydown", (event) => { if (event.key === "Enter") selectNextMatch(); });
-  document.addEventListener("keydown", (event) => { if (event.key === "Escape" && (stack.selected >= 0 || stack.fault >= 0)) stack.select(-1); });
+  document.addEventListener("keydown", (event) => { if (event.key === "Escape" && Math.max(stack.selected, stack.fault, stack.cited) >= 0) stack.select(-1); });
   apply();
   open();
   addEventListener("hashchange", open);
+  addEventListener("beforehashchange", writeAddress);
   stack.draw(); // now, because printing or taking a picture may not wait for the next frame
   return stack;
 }
@@ -134,7 +158,7 @@ async function main() {
       stack.draw();
     });
   }
-  unfold(location.hash); // again, because the charts have moved all that follows them
+  unfold(); // again, because the charts have moved all that follows them
 }
 
 // Tests and screenshots wait for this attribute.

@@ -138,10 +138,10 @@ function axisPanel(run) {
           if (room > wide + 8 && !covered) pen.text(name, x + 4, 8, { size: 10, color: pen.theme.faint });
         }
         let free = -Infinity;
-        for (const mark of run.witness) {
+        for (const [row, mark] of run.witness.entries()) {
           const inside = mark.at >= pen.from && mark.at <= pen.to;
           // Leave room for the later marks.
-          const x = Math.min(Math.max(edge(mark), free), pen.right - 8 - 17 * (run.witness.length - mark.number));
+          const x = Math.min(Math.max(edge(mark), free), pen.right - 8 - 17 * (run.witness.length - row - 1));
           pen.g.fillStyle = inside ? pen.theme.ink : pen.theme.surface;
           pen.g.strokeStyle = pen.theme.ink;
           pen.g.beginPath();
@@ -342,7 +342,7 @@ function leaderPanel(run) {
   };
 }
 
-// The operations that prove the chosen anomaly, one in each row. Those of the probes are only here.
+// The operations that prove the chosen anomaly, one in each row, and its decisive event. Those of the probes are only here.
 function witnessPanel(run) {
   // On a narrow screen and on paper, the text is below the bar.
   let below, high;
@@ -372,7 +372,7 @@ function witnessPanel(run) {
       const mark = run.witness[Math.floor(y / high)];
       if (!mark) return null;
       const view = run.coarse && run.stretch(mark.at, mark.at);
-      return { text: `${mark.text}\nat ${seconds(mark.at, 1)} s${view ? "\nclick to see the operations around it" : ""}`, operation: mark.position, view };
+      return { text: `${mark.text}\nat ${seconds(mark.at, 1)} s${view ? "\nclick to see the operations around it" : ""}`, operation: mark.position, cited: mark.cited, view };
     },
   };
 }

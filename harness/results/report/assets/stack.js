@@ -99,6 +99,7 @@ class Stack {
     this.theme = readTheme();
     this.selected = -1;
     this.fault = -1;
+    this.cited = -1;
     this.frame = 0;
     this.build(controls);
     this.listen();
@@ -154,6 +155,7 @@ class Stack {
   listen() {
     new ResizeObserver(() => { if (this.root.clientWidth !== this.drawnWidth) this.resize(); }).observe(this.root);
     for (const view of this.views) this.point(view);
+    addEventListener("pointerdown", ({ pointerType }) => { if (pointerType !== "mouse") this.unhover(); });
     this.root.addEventListener("keydown", (event) => this.key(event));
   }
 
@@ -175,7 +177,7 @@ class Stack {
         drag.moved ||= Math.abs(x - drag.from) > 4;
         if (drag.moved) this.stretch(view, drag.from, x);
       }
-      this.hover(view, x, y, event);
+      if (event.pointerType === "mouse") this.hover(view, x, y, event);
     });
     canvas.addEventListener("pointerup", (event) => {
       const [x, y] = at(event);
@@ -185,11 +187,13 @@ class Stack {
         this.show([pen.us(Math.min(x, drag.from)), pen.us(Math.max(x, drag.from))]);
       } else if (drag) {
         this.click(view, x, y);
+        // A finger cannot hover, so a tap shows the tooltip of all that has no details.
+        if (event.pointerType !== "mouse" && Math.max(this.selected, this.fault, this.cited) < 0) this.hover(view, x, y, event);
       }
       drag = null;
     });
     canvas.addEventListener("pointercancel", () => { drag = null; this.selection.hidden = true; });
-    canvas.addEventListener("pointerleave", () => { this.crosshair.hidden = true; tooltip.hide(); });
+    canvas.addEventListener("pointerleave", ({ pointerType }) => { if (pointerType === "mouse") this.unhover(); });
     canvas.addEventListener("dblclick", () => this.show(this.home));
     canvas.addEventListener("wheel", (event) => {
       const sideways = Math.abs(event.deltaX) > Math.abs(event.deltaY) || event.shiftKey;
@@ -216,6 +220,11 @@ class Stack {
     if (found) tooltip.show(found.text, event.clientX, event.clientY); else tooltip.hide();
   }
 
+  unhover() {
+    this.crosshair.hidden = true;
+    tooltip.hide();
+  }
+
   click(view, x, y) {
     this.root.focus({ preventScroll: true });
     const pen = this.pen(view);
@@ -226,13 +235,13 @@ class Stack {
     }
     const found = view.panel.describe(pen, x, y);
     if (found?.view) this.show(found.view);
-    this.select(found?.operation ?? -1, found?.fault ?? -1);
+    this.select(found?.operation ?? -1, found?.fault ?? -1, found?.cited ?? -1);
   }
 
-  select(operation, fault = -1) {
-    this.selected = operation;
-    this.fault = fault;
-    this.onSelect(operation, fault);
+  // `cited` is the position of a probe in `run.cited`.
+  select(operation, fault = -1, cited = -1) {
+    Object.assign(this, { selected: operation, fault, cited });
+    this.onSelect(operation, fault, cited);
     this.redraw();
   }
 
@@ -296,6 +305,12 @@ class Stack {
     const margin = Math.max(AROUND_US, this.run.took[i]);
     this.show([this.run.start[i] - margin, this.run.start[i] + this.run.took[i] + margin]);
     this.select(i);
+  }
+
+  zoomToCited(position) {
+    const { at, to } = this.run.cited[position];
+    this.show([at - AROUND_US, to + AROUND_US]);
+    this.select(-1, -1, position);
   }
 
   // Moves the view to this time, unless it is in view already.
@@ -414,6 +429,9 @@ class Stack {
         pen.g.lineTo(x, pen.height);
       }
       pen.g.stroke();
+      pen.g.globalAlpha = 1;
+      pen.g.fillStyle = pen.theme.focus;
+      if (this.cited >= 0) pen.g.fillRect(pen.x(this.run.cited[this.cited].at) - 1, 0, 2, pen.height);
     });
   }
 

@@ -1,15 +1,20 @@
-"""The bar chart, for the rounds of a run and for the trend of campaigns."""
+"""The bar chart, for the heals of a run and for the trend of campaigns."""
 
 from collections.abc import Callable, Iterator, Sequence
 from math import ceil
 from typing import NamedTuple
 
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import picture
+from sunder.harness.results.report.parts import chart_card, picture
 
-WIDTH, HEIGHT = 640, 150
-LEFT, RIGHT, TOP, BOTTOM = 48, 600, 24, 124
-"""The edges of the area in which a chart is drawn."""
+WIDTH, HEIGHT = 376, 150
+"""Three charts fit beside each other, and one fits on a phone."""
+
+LEFT, TOP, BOTTOM, MARGIN = 54, 24, 124, 6
+"""The edges of the area in which a chart is drawn, and the margin at its right."""
+
+LIMIT_FACTOR_MAX = 3
+"""A limit that is this many times as high as all bars is left out, because it would flatten them."""
 
 LETTER, LINE, BAR_MAX = 7, 14, 24
 """The width of a letter, the height of a line of text, and the width of the widest bar."""
@@ -36,17 +41,19 @@ class Bar(NamedTuple):
     """Whether the measurement was cut short. Its column then has a dashed frame."""
 
 
-def draw_bars(
+def draw_bar_chart(
     title: str,
+    legend: str,
     bars: Sequence[Bar],
     format_value: Callable[[float], str],
     *,
     limit: float | None = None,
     width: int = WIDTH,
-    right: int = RIGHT,
 ) -> Markup:
-    """Draws bars from zero. `right` is where the last one ends."""
-    most = max(limit or 0, *(each.upper or 0 for each in bars))
+    """Draws bars from zero."""
+    right, most = width - MARGIN, max(each.upper or 0 for each in bars)
+    limit = limit if limit is not None and limit <= LIMIT_FACTOR_MAX * most else None
+    most = max(most, limit or 0)
     step = (right - LEFT) / len(bars)
     thickness = round(max(0.5, min(BAR_MAX, step * 0.7)), 1)
     has_tops = max(len(each.top) for each in bars) * LETTER <= step
@@ -70,7 +77,7 @@ def draw_bars(
         return el(
             "a" if bar.href else "g",
             el("title", bar.title),
-            box(TOP, "column", step) if bar.href else None,  # so a low bar is as easy to hit as a high one
+            box(TOP, "column", step),  # so a low bar is as easy to hit as a high one
             box(TOP, "partial") if bar.is_partial else None,
             *shapes,
             href=bar.href,
@@ -79,8 +86,8 @@ def draw_bars(
     marks = [el("text", format_value(most), x=LEFT - 6, y=TOP + 4, text_anchor="end")] if most else []
     if limit is not None:
         marks.append(el("path", d=f"M{LEFT} {y(limit)}H{right}", class_="limit"))
-        marks.append(el("text", "limit", x=right + 4, y=y(limit) + 4))
-    return picture(
+        marks.append(el("text", "limit", x=right, y=y(limit) - 4, text_anchor="end"))
+    drawing = picture(
         width,
         HEIGHT + LINE * (max(len(each.label) for each in bars) - 1),
         title,
@@ -90,8 +97,9 @@ def draw_bars(
         *marks,
         *_draw_labels(bars, step, width),
         kind="agreement",
-        has_links=any(each.href for each in bars),
+        has_links=True,  # bars.js lets the keyboard reach each bar
     )
+    return chart_card(title, legend, drawing)
 
 
 def _draw_labels(bars: Sequence[Bar], step: float, width: int) -> Iterator[Markup]:

@@ -20,7 +20,6 @@ from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.transport import Silence
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
 from sunder.harness.databases.dynamo.probe import Probe
-from sunder.harness.results.report.agreement import chart
 from sunder.harness.results.report.facts import list_main
 from sunder.history.generator import SECOND
 from sunder.history.op import Op
@@ -213,8 +212,7 @@ def test_only_the_node_that_timed_out_is_asked_again(
     result = run(EARLY_HEAL + KILL, convergence_max="1s")
     assert (result.verdict, measure(result).seconds) == (Valid.VALID, pytest.approx(0.5, abs=0.1))
     assert (asked.count("n2"), asked.count("n3")) == (2, 4)
-    drawn = str(chart(measure(result)))
-    assert "each heal" in drawn and "The heal at 1.5 s, in round 1" in drawn and "each round" not in drawn
+    assert [round(each.at_seconds, 1) for each in measure(result).rounds] == [0.3, 1.5]
 
 
 @pytest.mark.slow

@@ -83,7 +83,7 @@ def rendered(history: History, results: Result, logs: dict[str, str] | None = No
 def test_a_report_explains_its_own_terms_but_not_the_words_in_a_log(run: History) -> None:
     logs = {node: text.replace("\n", " rotation\n") for node, text in sample_runs.logs(run).items()}
     results = sample_runs.results(*sample_runs.verdicts(sample_runs.lost_write(run)))
-    page, _, terms = rendered(run, results, logs).text.partition("What sunder's own words")
+    page, _, terms = rendered(run, results, logs).text.partition("What the words on this page")
     assert "witness The few operations" in terms and "campaign" not in terms
     assert "rotation" in page and "rotation" not in terms
 
@@ -265,7 +265,7 @@ def test_replicas_are_not_said_to_agree_if_an_anomaly_refutes_it(kind: str) -> N
     seen = asked.complete_as("ok", time | {"nodes": [], "curve": [[2, 0]], "source": "digests"})
     result = sample_runs.results(broken("convergence", kind))
     result = replace(result, figures=measure(History(Header(), [asked, seen]), result.checks))
-    assert ("Convergence within" in rendered(parse(""), result).text) == (kind == "slow")
+    assert ("Convergence 0 s at most" in rendered(parse(""), result).text) == (kind == "slow")
 
 
 @pytest.mark.parametrize(

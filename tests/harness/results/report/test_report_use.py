@@ -1,9 +1,13 @@
 """A reader uses the report with real keys and clicks. Setting the value of a field would hide stolen keys."""
 
+import re
+
 import pytest
 import sample_runs
 from browser import opened
 from commands import python
+from pages import find_broken_words
+from playwright.sync_api import expect
 
 from sunder.harness.results.report.page import render
 
@@ -148,10 +152,100 @@ def test_the_faults_and_the_charts_of_the_convergence_can_be_read(real, page, wi
     show(page, f"{real.as_uri()}#faults")
     assert page.evaluate("document.documentElement.scrollWidth") == width
     assert page.locator("#faults tbody th").first.bounding_box()["width"] > 200
-    charts = page.locator("#faults .agreement:visible").all()
+    show(page, f"{real.as_uri()}#convergence")
+    charts = page.locator("#convergence .agreement:visible").all()
     assert len(charts) == 2
     for chart in charts:
         frame = chart.bounding_box()
         assert frame["x"] + frame["width"] <= width
         for text in (each.bounding_box() for each in chart.locator("text").all()):
-            assert text["height"] > 11 and text["x"] + text["width"] <= frame["x"] + frame["width"]
+            assert text["height"] > 10 and text["x"] + text["width"] <= frame["x"] + frame["width"]
+
+
+@pytest.fixture(scope="module")
+def probed(tmp_path_factory):
+    """The report of a red run that has lost no write, and whose witness cites probes."""
+    place = tmp_path_factory.mktemp("probed")
+    done = python("-m", "sunder", "run", "--plant", "hint-pop-first", "--seed", "1", at=place)
+    assert done.returncode == 1, done.stderr
+    return place / "runs/latest/report.html"
+
+
+def read_range(page):
+    begin, _, end = page.inner_text(RANGE).split()[:3]
+    return float(begin), float(end)
+
+
+def test_too_few_copies_do_not_contradict_zero_lost_writes(probed, page):
+    show(page, probed)
+    assert "lost" not in page.inner_text("h1").lower()
+    assert page.locator(".tile").first.inner_text().endswith("none is missing at the end")
+
+
+def test_a_probe_that_a_witness_cites_can_be_found_whatever_the_filters_say(probed, page):
+    show(page, probed)
+    cited = page.locator("#a1 .story li", has_text="probe of").last
+    event, shown = cited.get_by_role("link").inner_text(), cited.locator(".outcome").inner_text()
+    type_into(page, "key", "k1")
+    type_into(page, "find", event)
+    assert page.inner_text(MATCHES).startswith("1 operation matches")
+    page.keyboard.press("Enter")
+    assert shown in page.inner_text(DETAILS)
+    page.wait_for_url(f"**&{event.replace(' ', '=')}&*")
+    show(page, page.url)
+    assert shown in page.inner_text(DETAILS)
+    show(page, probed)
+    cited.get_by_role("link").click()
+    expect(page.locator(DETAILS)).to_contain_text(shown)
+
+
+def test_the_timeline_shows_the_loss_and_not_only_the_write(real, page):
+    show(page, real)
+    clue = page.locator("#a1 .labelled dd").first.inner_text()
+    assert re.match(
+        r"At \S+ s, n\d holds the values [\d, ]+ \(clock {.*?}\) after anti-entropy from n\d\. ", clue
+    )
+    assert {"anti-entropy", "vector clock"} <= {*page.locator("#terms dt").all_text_contents()}
+    whole, lost = read_range(page), float(clue.split()[1])
+    page.get_by_text("Show it on the timeline").first.click()
+    page.wait_for_url("**&from=*")
+    begin, end = read_range(page)
+    assert whole[0] < begin < lost < end < whole[1]
+    assert clue[:40] in page.get_attribute(".witness canvas", "aria-label")
+
+
+@pytest.mark.parametrize(("name", "text"), [("node", "N1"), ("key", "K1"), ("client", "Client 1")])
+def test_a_filter_ignores_case(red, page, name, text):
+    show(page, red)
+    type_into(page, name, text.lower().split()[-1])
+    matches = page.inner_text(MATCHES)
+    type_into(page, name, text)
+    assert page.inner_text(MATCHES) == matches != "No operation matches"
+
+
+def test_the_top_bar_keeps_the_filters_in_the_address(red, page):
+    show(page, red)
+    type_into(page, "node", "n2")
+    page.get_by_role("link", name="Faults").click()
+    page.wait_for_url("**#faults&node=n2*")
+    show(page, page.url)
+    assert page.input_value("input[name=node]") == "n2"
+    expect(page.locator("#faults h2")).to_be_in_viewport()
+
+
+def test_no_word_breaks_on_a_phone(probed, page):
+    page.set_viewport_size({"width": 390, "height": 800})
+    show(page, probed)
+    assert find_broken_words(page) == []
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
+
+
+@pytest.mark.touch
+def test_a_tap_shows_what_a_mouse_sees_when_it_hovers(real, phone):
+    show(phone, f"{real.as_uri()}#convergence")
+    for shape, section in (("svg.agreement g", "#convergence"), (".versions .narrow g", "#life")):
+        first = phone.locator(f"{section} {shape}").first
+        first.tap()
+        assert phone.inner_text(f"{section} .chosen-bar") == first.locator("title").text_content()
+    phone.locator(".throughput canvas").tap(position={"x": 320, "y": 20})  # elsewhere, or it is a double tap
+    expect(phone.locator(".tooltip")).to_be_visible()

@@ -1,6 +1,8 @@
-"""Compares a campaign that has a planted bug with the last one without it, which has a folder of its own."""
+"""Connects the campaigns with a planted bug and those without it, which have folders of their own."""
 
 import re
+from datetime import datetime
+from typing import Annotated
 from urllib.parse import quote
 
 import msgspec
@@ -12,6 +14,7 @@ from sunder.harness.campaign.render.page.bugs import link_entry
 from sunder.harness.campaign.render.page.links import file_of
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common.wording import join_items
+from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.results.report.markup import Markup, el, join
 
 
@@ -24,6 +27,7 @@ class _Campaign(msgspec.Struct):
     """The fields of the other campaign's summary that the comparison needs."""
 
     number: int
+    started: Annotated[datetime, msgspec.Meta(tz=True)]
     verdict: str
     bugs: list[_Bug]
 
@@ -31,11 +35,8 @@ class _Campaign(msgspec.Struct):
 def compare(s: Summary, bug: str) -> Markup:
     """Links to the other campaign, and says which failures only this one has."""
     name = s.folder.name.removesuffix(name_planted("", bug))
-    try:
-        other = msgspec.json.decode((s.folder.parent / name / exports.JSON).read_bytes(), type=_Campaign)
-    except OSError, msgspec.DecodeError:
+    if (other := _read_campaign(s, name)) is None:
         return join("No campaign has results. Run the same command without ", el("code", "--plant"), ".")
-    link = el("a", f"Campaign {other.number} of {name}", href=f"../{quote(name)}/{file_of(other.number)}")
     had = {re.split("[+@]", each.id)[0] for each in other.bugs if each.seen}  # an id begins with its symptom
     failures = [each for each in s.red if each.is_failure]
     groups = {
@@ -47,4 +48,29 @@ def compare(s: Summary, bug: str) -> Markup:
         for words, entries in groups.items()
         if entries
     )
-    return join(link, f" was {other.verdict.replace('-', ' ')}.", *named)
+    return join(_describe(name, other), *named)
+
+
+def list_planted(s: Summary) -> Markup:
+    """Links to the campaigns with a planted bug that have run since the previous campaign without one."""
+    names = (name_planted(s.folder.name, bug) for bug in PLANTED_BUGS)
+    others = ((name, other) for name in names if (other := _read_campaign(s, name)))
+    recent = [
+        _describe(name, other)
+        for name, other in sorted(others, key=lambda each: each[1].started, reverse=True)
+        if other.started <= s.started.at and (s.previous is None or other.started >= s.previous.started.at)
+    ]
+    listed = (join(each, " ") for each in recent[:NAMED_MAX])
+    return join(*listed, "Planted bugs do not count here.") if recent else Markup()
+
+
+def _read_campaign(s: Summary, name: str) -> _Campaign | None:
+    try:
+        return msgspec.json.decode((s.folder.parent / name / exports.JSON).read_bytes(), type=_Campaign)
+    except OSError, msgspec.DecodeError:
+        return None
+
+
+def _describe(name: str, other: _Campaign) -> Markup:
+    link = el("a", f"Campaign {other.number} of {name}", href=f"../{quote(name)}/{file_of(other.number)}")
+    return join(link, f" was {other.verdict.replace('-', ' ')}.")
