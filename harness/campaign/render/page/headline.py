@@ -22,7 +22,8 @@ from sunder.history.plural import count
 
 def render(s: Summary, progress: str) -> Markup:
     commit, bugs = name_commit(s.started), {each.planted_bug for each in s.started.configurations.values()}
-    about = [f"campaign {s.started.campaign}", format_time(s.started.at), commit and f"commit {commit}"]
+    noun = "commit" if s.started.builds_commits else "sunder"  # an installed sunder has only a version
+    about = [f"campaign {s.started.campaign}", format_time(s.started.at), commit and f"{noun} {commit}"]
     about += [f"planted bug {name}" for name in sorted(filter(None, bugs))]
     about += [f"pull request against {s.started.base[:10]}"] if s.started.base else []
     warnings = (

@@ -71,7 +71,7 @@ def _render_coverage(s: Summary) -> Iterator[Markup]:
         ("Waived", ", ".join(started.waived)),
         *(("Not proved", each) for each in s.gaps),
         ("Repeated", f"{count(repeated, 'job')} ran twice and gave the same history." if repeated else ""),
-        ("Commit", started.revision or ""),
+        ("Commit" if started.builds_commits else "sunder", started.revision or ""),
     ]
     yield labelled((name, format_message(words)) for name, words in rows)
     for kind, counts in s.coverage.items():
