@@ -85,6 +85,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """If only the budget ends the campaign, maps each world and workload to its share of the time."""
     omitted: tuple[str, ...] = ()
     """The workloads that the database has, but that do not fit into this campaign."""
+    omitted_worlds: tuple[str, ...] = ()
+    """The worlds that would get jobs with more time, or on another machine."""
     first_jobs: tuple[Settings, ...] = ()
     """The runs that were invalid while the campaign was prepared. They run again as jobs, so that it reports them."""
 
@@ -180,6 +182,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             skipped=self.missing(optional=True),
             planned=0 if self.shares else len(self.list_jobs(first_seed)),
             omitted=self.omitted,
+            omitted_worlds=self.omitted_worlds,
             waived=tuple(dict.fromkeys(waived)),
             base=self.base,
             fails_on_unknown=self.fails_on_unknown,

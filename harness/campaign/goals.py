@@ -8,7 +8,7 @@ faults stay in between.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -24,7 +24,7 @@ TRIES, WORKLOAD_TRIES = 4, 2
 
 NAMED_MAX = 3
 
-WORKLOADS, FAULTS, OBLIGATIONS = "workloads", "faults", "obligations"
+WORLDS, WORKLOADS, FAULTS, OBLIGATIONS = "worlds", "workloads", "faults", "obligations"
 
 
 class Missed(NamedTuple):
@@ -39,10 +39,8 @@ class Missed(NamedTuple):
 def find_missed(started: Started, jobs: Sequence[Outcome], coverage: Mapping[str, Counter[str]]) -> Missed:
     """`coverage` has the sums of all jobs."""
     owes_all = bool(started.planned) or not any(each.verdict is Valid.VALID for each in jobs)
-    gaps, left_out = (
-        list[str](),
-        {WORKLOADS: [*started.omitted], FAULTS: [], MAINTENANCE: [], OBLIGATIONS: []},
-    )
+    gaps, left_out = list[str](), defaultdict[str, list[str]](list)
+    left_out[WORLDS], left_out[WORKLOADS] = [*started.omitted_worlds], [*started.omitted]
     for name, tries, gap in _list_workloads(started, jobs):
         if owes_all or tries >= WORKLOAD_TRIES:
             gaps.append(gap)

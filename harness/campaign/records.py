@@ -69,7 +69,8 @@ class Started(Record, frozen=True, kw_only=True):
     planned: int = 0
     """The number of jobs that the user has listed. It is 0 if only the budget ends them."""
     omitted: tuple[str, ...] = ()
-    """The workloads that it leaves out on purpose."""
+    omitted_worlds: tuple[str, ...] = ()
+    """The workloads and the worlds that it leaves out on purpose."""
     waived: tuple[str, ...] = ()
     base: str = ""
     """The commit with which a pull request is compared."""

@@ -116,7 +116,8 @@ def make_plan(
     plan = config.plan(content, name=system, source=system, **own)
     omitted = tuple(sorted({each.workload for each in usual} - {each.workload for each, _ in shares}))
     by_name = {(each.world, each.workload): share for each, share in shares}
-    return replace(plan, omitted=omitted, shares=by_name, first_jobs=tuple(invalid))
+    worlds = tuple({each.world for each in (*usual, *servers)} - {each.world for each, _ in shares})
+    return replace(plan, omitted=omitted, omitted_worlds=worlds, shares=by_name, first_jobs=tuple(invalid))
 
 
 def _share_with(

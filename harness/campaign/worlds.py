@@ -48,5 +48,6 @@ def _leave_out(plan: Plan, system: str, world: str) -> Plan:
     return replace(
         plan,
         parts=tuple(part for part in parts if part.configurations),
+        omitted_worlds=tuple(dict.fromkeys((*plan.omitted_worlds, world))),
         shares={key: share / sum(shares.values()) for key, share in shares.items()},
     )

@@ -187,11 +187,11 @@ def rest(s: Summary) -> str:
 
 
 def describe_left_out(s: Summary) -> str:
-    """Names all that a campaign has left out. Returns "" if the user has listed its jobs, or if it has not ended."""
-    if s.started.planned or s.started.state != "ended" or not s.jobs:
+    """Names all that a campaign has left out. Returns "" if it has not ended, or if it has only listed jobs."""
+    if s.started.state != "ended" or not s.jobs:
         return ""
     kinds = (f"{kind} ({', '.join(names)})" for kind, names in s.missed.left_out.items())
-    return ", ".join(kinds) or "no workload and no fault"
+    return ", ".join(kinds) or ("" if s.started.planned else "no workload and no fault")
 
 
 def shorten(message: str) -> str:

@@ -1,9 +1,10 @@
 """What a campaign that chooses its own jobs must prove, and what it may leave out."""
 
 import pytest
-from campaign_scenes import green, job, summarize
+from campaign_scenes import day, green, job, summarize
 
 from sunder.checkers.verdict import Valid
+from sunder.harness.campaign import unaimed
 from sunder.harness.campaign.render import text
 from sunder.harness.config.settings import Settings
 
@@ -24,6 +25,12 @@ def test_a_search_names_all_that_got_no_turn():
     summary = summarize(jobs, configurations={"a": CART, "b": SET})
     assert summary.verdict == "valid"
     assert "left out: workloads (set), faults (rot, wipe, fsync, clock)." in text.rest(summary)
+
+
+def test_a_search_that_is_too_short_for_the_real_server_says_so():
+    plan = unaimed.make_plan("dynamo", "10s", None, lambda _: None)
+    summary = summarize([green(settings=CART)], omitted_worlds=plan.describe(day(1), 1).omitted_worlds)
+    assert "left out: worlds (lockstep)" in text.rest(summary)
 
 
 def test_a_search_says_so_if_it_has_left_nothing_out():
