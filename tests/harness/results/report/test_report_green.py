@@ -1,17 +1,15 @@
 """A green report says what has survived what, and how long each heal took. It says only what the history shows."""
 
 import re
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 
 import msgspec
 import pytest
-from browser import opened
 from commands import printed
-from contrast import faint_texts
-from gossip_store import check, make_store
+from green_runs import list_times, report, run
 from msgspec.structs import replace
-from pages import find_broken_words, read_heals, read_text, read_tiles
+from pages import read_heals, read_text, read_tiles
 from stored_samples import STORED, unpack
 from timed_histories import ns, probe, tell
 
@@ -21,40 +19,12 @@ from sunder.checkers.figures.counts import Figures
 from sunder.checkers.health.agreement import Last, Measurement
 from sunder.harness.results import run_folder
 from sunder.harness.results.figures import describe_time
-from sunder.harness.results.report.page import render
 
 KILL, PAUSE = "kill n1", "pause n2"
-FAULTS = """
-- {at: 0.2s, fault: skew, offsets: {n3: 1s}, for: 0.6s}
-- {at: 0.3s, fault: kill, nodes: n1, for: 0.6s}
-- {at: 2.4s, fault: pause, nodes: n2, for: 0.4s}
-"""
-TWO_CUTS = """
-- {at: 0.1s, fault: partition, between: [[n1], [n2, n3]], mode: reject, for: 0.1s}
-- {at: 0.7s, fault: partition, between: [[n1, n2], [n3]], mode: reject, for: 0.8s}
-"""
-
-
-@cache
-def run(store, **more):
-    """`store` is the built-in one, or the source of a user's store."""
-    if store == "built-in":
-        settings = {"faults": FAULTS, "workload": "register", "rate": 40, "time": "3s", "seed": 1} | more
-        return sunder.run(options={"draw_constants": False}, **settings)
-    return check(make_store(store, repair_from_ms=2_000), TWO_CUTS)
-
-
-def report(result):
-    return render(result.history, result, {}, title="run", command="sunder run")
 
 
 def read(page, pattern):
     return read_text(re.search(pattern, page)[0])
-
-
-def list_times(result):
-    figure = result.figures.convergence
-    return sorted((*figure.rounds, *figure.cut_short), key=lambda each: each.at_seconds)
 
 
 def measure(at, lower, upper, **more):
@@ -190,60 +160,3 @@ def test_the_rows_of_a_stored_run_agree_with_its_tile(workdir, release):
     saved = run_folder.read_run(job).result.figures.convergence
     assert re.search(r"[\d.]+ m?s", slowest["Time"])[0] in read_tiles(page)["Convergence"]
     assert saved is None or slowest["Time"].startswith(describe_time(saved.time))
-
-
-@pytest.mark.browser
-@pytest.mark.parametrize("scheme", ["dark"])
-@pytest.mark.parametrize("store", ["built-in", "replica reads", "digests", "answers"])
-def test_a_reader_finds_each_heal_without_a_mouse_on_a_dark_phone(page, tmp_path, store):
-    result = run(store)
-    (file := tmp_path / "report.html").write_text(report(result))
-    page.set_viewport_size({"width": 390, "height": 844})
-    seen = opened(page, file)
-    page.wait_for_selector("html[data-drawn]", state="attached")
-    tile = page.locator(".tile", has_text="Convergence")
-    assert result.verdict == "valid" and tile.bounding_box()["y"] < 600
-    for _ in range(20):
-        page.keyboard.press("Tab")
-        if tile.locator("a:focus").count():
-            break
-    page.keyboard.press("Enter")
-    page.wait_for_url("**#convergence")
-    times, figure = list_times(result), result.figures.convergence
-    slowest = max(times, key=lambda each: each.rank)
-    rows = [each for each in page.locator(".heals tbody tr").all_inner_texts() if "not measured" not in each]
-    assert len(rows) == len(times)
-    for row, time in zip(rows, times, strict=True):
-        assert f"{time.at_seconds:.3f} s" in row and describe_time(time) in row
-        assert ("slowest" in row) == (time is slowest)
-    said = page.locator("#slowest")
-    assert 0 < said.bounding_box()["y"] < 600
-    assert (
-        describe_time(figure.time) in said.inner_text()
-        and f"waited for {slowest.last.node}" in said.inner_text()
-    )
-    assert said.locator("code").inner_text() in page.locator(".heals tr:has(mark)").inner_text()
-    page.keyboard.press("Tab")
-    assert page.locator("#convergence :focus").count() == 1
-    assert (find_broken_words(page), faint_texts(page)[1], seen.errors) == ([], {}, [])
-    assert page.evaluate("document.documentElement.scrollWidth") == 390
-
-
-@pytest.mark.browser
-def test_the_first_screen_has_no_warning_and_each_tile_opens_its_section(page, tmp_path):
-    (file := tmp_path / "report.html").write_text(report(run("built-in")))
-    opened(page, file)
-    warnings = """() => {
-      const probe = document.body.appendChild(document.createElement("i"));
-      const colors = ["info", "unknown", "invalid"].map((name) => (probe.style.color = `var(--${name})`, getComputedStyle(probe).color));
-      const isWarning = (e) => ["color", "fill", "stroke", "borderLeftColor"].some((each) => colors.includes(getComputedStyle(e)[each]));
-      const isSeen = (e) => e.checkVisibility() && e.getBoundingClientRect().top < innerHeight;
-      return [...document.querySelectorAll("main *")].filter(isSeen).filter(isWarning).length;
-    }"""
-    assert page.evaluate(warnings) == 0
-    for title, section in {"Lost": "writes", "Unresolved": "siblings", "Convergence": "convergence"}.items():
-        page.locator(".tile", has_text=title).click()
-        page.wait_for_url(f"**#{section}")
-        page.locator(f"#{section} table").first.wait_for()
-    terms = page.locator("#terms dt").all_text_contents()
-    assert {"hint", "heal", "sibling", "replica"} <= {*terms} and "campaign" not in terms
