@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from commands import count_lines, printed
+from pages import read_tiles
 
 from sunder.checkers.figures.convergence import refute
 from sunder.checkers.figures.counts import Figures, SiblingCounts, WriteCounts
@@ -20,7 +21,7 @@ def test_a_green_run_has_eight_lines_and_leads_with_its_data(workdir: Path) -> N
         r"\ndata     lost writes: 0 of \d+ judged elements; unresolved siblings: 0; convergence: within", out
     )
     first = Path("runs/latest/report.html").read_text().partition('id="next"')[0]
-    assert re.findall("<dt>(.*?)</dt>", first)[:3] == ["lost writes", "unresolved siblings", "convergence"]
+    assert [*read_tiles(first)] == ["Lost writes", "Unresolved siblings", "Convergence"]
 
 
 @pytest.mark.parametrize(("more", "shown"), [("port: 80\ndefaults: {time: 7s}", "7s"), ("port: TODO", "60s")])
