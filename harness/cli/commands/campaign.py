@@ -160,6 +160,7 @@ def campaign(
         plan = subject.make_plan(limit, 0 if dry_run else budget.take(PREPARE).seconds_left)
         if not (dry_run or cluster):
             check_worlds(plan)
+            budget.tell("preparing the worlds")
             with budget.paused():
                 plan = prepare_worlds(plan, screen.note)
         if not dry_run:

@@ -6,17 +6,18 @@ container has the labels of a run, so it is removed like any other if the build 
 
 import hashlib
 import json
+import threading
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, cast
 
 import docker.errors
 from docker.utils import config, proxy
 
+from sunder.harness.common import limits, run_locks, screen
 from sunder.harness.common import progress as display
-from sunder.harness.common import run_locks, screen
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     OWNER_LABEL,
@@ -55,19 +56,27 @@ def taking_turn() -> Generator[Engine]:
 
     Meanwhile, shows the time that has passed. Look for the image again in the block: the other process may have built it.
     """
-    began = time.monotonic()
+    (turns := find_user_folder("XDG_STATE_HOME") / "building").mkdir(parents=True, exist_ok=True)
+    with _showing_time(), run_locks.waiting_for(turns), open_engine(BUILD_S) as client:
+        yield client
 
-    def describe() -> str:
-        return f"building an image, for {screen.duration(time.monotonic() - began)}"
 
-    with ExitStack() as stack:
-        if display.is_shown():
-            stack.enter_context(display.line())(describe)
-        else:
-            stack.enter_context(display.heartbeat(lambda: display.Board(texts=[describe()])))
-        (turns := find_user_folder("XDG_STATE_HOME") / "building").mkdir(parents=True, exist_ok=True)
-        stack.enter_context(run_locks.waiting_for(turns))
-        yield stack.enter_context(open_engine(BUILD_S))
+@contextmanager
+def _showing_time() -> Generator[None]:
+    """Updates the progress line from another thread, because the steps of a build are silent for a long time."""
+    began, has_ended = time.monotonic(), threading.Event()
+
+    def tick(show: display.Show) -> None:
+        while not has_ended.wait(display.BEAT_SECONDS):
+            show(lambda: f"building an image, for {screen.duration(time.monotonic() - began)}")
+
+    with display.line() as show:
+        ticking = limits.start_thread(tick, show)
+        try:
+            yield
+        finally:
+            has_ended.set()
+            ticking.result()
 
 
 def build(

@@ -129,8 +129,8 @@ def _advise(trouble: Exception) -> str:
         return "this user may not use it. Run `sudo usermod -aG docker $USER`, and log in again"
     if is_in_container():
         return (
-            "start this container with `--privileged --volume /var/lib/docker`. In it, install one as root "
-            "(apt-get install docker.io), and start it (dockerd &)"
+            "start this container with `--privileged --volume /var/lib/docker`, and install one in it "
+            "(apt-get install docker.io; dockerd &)"
         )
     return "install one (sudo apt-get install docker.io), and start it (sudo systemctl start docker, or dockerd as root)"
 
