@@ -17,3 +17,8 @@ def user() -> Iterator[Shell]:
     with subprocess.Popen([SCRIPT, folder, "up"], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as machine:
         assert machine.stdout and machine.stdout.readline() == b"ready\n"
         yield Shell(folder)
+
+
+@pytest.fixture(scope="session")
+def installed(user: Shell) -> Shell:
+    return user.with_sunder("3.14", "-r pyproject.toml --extra etcd").after("export COLUMNS=300")

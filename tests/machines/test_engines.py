@@ -1,4 +1,4 @@
-"""The commands for containers work for an ordinary user: with uv, a current Docker, rootless Docker, and Debian 13."""
+"""The commands for containers work for an ordinary user: with uv, a current Docker, other engines beside it, and Debian 13."""
 
 import pytest
 from other_machine import Shell
@@ -11,15 +11,10 @@ pytestmark = pytest.mark.nightly
 INSIDE = "the controller runs inside the engine"
 
 
-@pytest.fixture(scope="module")
-def installed(user: Shell) -> Shell:
-    return user.with_sunder("3.14", "-r pyproject.toml --extra etcd").after("export COLUMNS=300")
-
-
-@pytest.fixture(scope="module", params=["default", "rootless"])
+@pytest.fixture(scope="module", params=["default", "second", "rootless"])
 def context(installed: Shell, request: pytest.FixtureRequest) -> str:
-    """Chooses an engine, as users do, and builds the node image there. The other engines keep running."""
-    installed(f"docker context use {request.param} && docker image inspect {PULLED_BASE} && sunder image")
+    """Chooses an engine, as users do. The other engines keep running."""
+    installed(f"docker context use {request.param} && docker image inspect {PULLED_BASE}")
     return request.param
 
 
@@ -29,18 +24,21 @@ def shell(installed: Shell, context: str) -> Shell:
     return installed.after(f"cd {installed('mktemp -d -p ~').strip()}")
 
 
-def test_the_machine_is_what_the_docs_say(shell: Shell, context: str) -> None:
+def test_the_first_run_builds_its_image_on_the_engine_that_the_docs_describe(
+    shell: Shell, context: str
+) -> None:
     assert shell("id -u") != "0\n"
-    engine = shell("docker info")
-    assert ("rootless" if context == "rootless" else "io.containerd.snapshotter") in engine
+    marks = {"default": "io.containerd.snapshotter", "second": "Cgroup Version: 2", "rootless": "rootless"}
+    assert marks[context] in shell("docker info")
+    shell("sunder run --world docker --nodes 3 --nemesis none --time 2s --rate 20 --seed 1")
     assert shell("docker run --rm --entrypoint cat sunder-node /etc/debian_version").startswith("13.")
 
 
 def test_the_doctor_finds_every_fault_and_the_route(shell: Shell, context: str) -> None:
     printed = shell("sunder doctor --world docker")
     assert "\nno " not in printed
-    # The default networks of both engines have the same address, but only root's engine is reachable.
-    assert (INSIDE in printed) == (context == "rootless")
+    # The default networks of all engines have the same address, but only the default engine is reachable.
+    assert (INSIDE in printed) == (context != "default")
 
 
 def test_a_database_of_the_user_passes_under_faults(shell: Shell) -> None:
@@ -74,9 +72,31 @@ def test_a_java_that_debian_13_lacks_is_replaced(installed: Shell) -> None:
         "print(image.with_packages(engine.engine(), ['openjdk-17-jre-headless']))"
     )
     shell = installed.after("export DOCKER_CONTEXT=default")
-    shell("sunder image")
     tag = shell(f'python -c "{program}"').strip()
     assert 'version "21.' in shell(f"docker run --rm --entrypoint java {tag} -version")
+
+
+WITHOUT_REGISTRY = """
+import docker.errors, docker.models.images
+from sunder.harness.worlds.containers import base_image, engine
+def refuse(*_):
+    raise docker.errors.APIError('no registry')
+docker.models.images.ImageCollection.pull = refuse
+base_image.BASE, base_image.PULLED_BASE = 'own-base', 'absent'
+print(base_image.provide_base(engine.engine(), print))
+"""
+
+
+def test_without_a_registry_a_user_gets_a_base_from_the_apt_sources(installed: Shell) -> None:
+    shell = installed.after("export DOCKER_CONTEXT=default")
+    tag = shell(f'python -c "{WITHOUT_REGISTRY}"').split()[-1]
+    shell(f"docker run --rm {tag} sh -c 'python3 --version && iptables --version'")
+
+
+@pytest.mark.parametrize("remote", ["tls", "ssh"])
+def test_an_engine_behind_tls_or_ssh_runs_a_test(installed: Shell, remote: str) -> None:
+    shell = installed.after(f"export DOCKER_CONTEXT={remote} && cd $(mktemp -d -p ~)")
+    shell("sunder run --world docker --nodes 3 --nemesis partition,kill --time 15s --rate 20 --seed 1")
 
 
 @pytest.mark.parametrize("command", ["doctor --world docker", "image", "run --world docker"])
