@@ -95,6 +95,7 @@ def test_without_a_registry_a_user_gets_a_base_from_the_apt_sources(installed: S
 
 @pytest.mark.parametrize("remote", ["tls", "ssh"])
 def test_an_engine_behind_tls_or_ssh_runs_a_test(installed: Shell, remote: str) -> None:
+    installed("docker context use default")  # `docker` on the other side of SSH has the same home
     shell = installed.after(f"export DOCKER_CONTEXT={remote} && cd $(mktemp -d -p ~)")
     shell("sunder run --world docker --nodes 3 --nemesis partition,kill --time 15s --rate 20 --seed 1")
 
