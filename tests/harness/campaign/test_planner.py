@@ -277,3 +277,11 @@ def test_the_jobs_of_the_server_are_small_and_short_and_break_its_links_and_disk
     for job in (draw_settings(replace(server, seed=seed)) for seed in range(6)):
         assert job.nodes == replicas and {"partition", "power"} <= {*job.nemesis}
         assert job.time_seconds <= server.time_seconds / 2
+
+
+def test_many_nodes_shorten_a_job_only_in_simulated_time() -> None:
+    def list_lengths(world: str) -> set[float]:
+        asked = Settings(world=world, dense=True, vary=("nodes",), nemesis=("kill",), time_seconds=40)
+        return {draw_settings(replace(asked, seed=seed)).time_seconds for seed in range(12)}
+
+    assert (list_lengths("docker"), len(list_lengths("sim"))) == ({40}, 2)

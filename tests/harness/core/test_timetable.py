@@ -246,3 +246,10 @@ def test_slow_steps_do_not_make_a_dense_run_outlast_its_time(seed: int) -> None:
 
 def test_a_dense_run_injects_and_heals_each_family_however_short_its_time() -> None:
     assert play_dense(Timed(before=SLOW_STEPS), 1, 0.1)[1] == {*SLOW_STEPS}
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_long_first_round_is_cut_once_it_has_injected_each_family(seed: int) -> None:
+    very_slow = dict.fromkeys(SLOW_STEPS, 3.0)
+    ended, taken = play_dense(Timed(before=very_slow), seed, 1)
+    assert (ended < 25, taken) == (True, {*SLOW_STEPS})
