@@ -133,9 +133,11 @@ def add_file(file: Path, text: str | None = None) -> None:
     """Masks the secrets and the suspects in one of the user's files from now on."""
     text = read_settings(file) if text is None else text
     add(find_in_file(file, text))
-    values = [value for _, value in secret_files.read_file(file.name, text)]
+    named = secret_files.read_file(file.name, text)
+    values = [value for _, value in named]
     is_code = file.suffix in secret_files.CODE_SUFFIXES  # nothing repeats its comments and names
     suspects = secret_names.list_random_words("\n".join(values if is_code else [text, *values]))
+    suspects -= {value for name, value in named if secret_names.is_identifier(name)}
     add((SUSPECT, each) for each in suspects if len(suspects) <= SUSPECTS_MAX)
 
 

@@ -1,5 +1,6 @@
 """Lists the named values in a file. Each format has its parser, and a file without one is read line by line."""
 
+import html
 import json
 import re
 from collections.abc import Iterator
@@ -24,6 +25,8 @@ NAME_KEYS, VALUE_KEYS = ("name", "key"), ("value", "default", "text")
 """Some formats spell a setting as `{name: password, value: ...}`, and others as `password: {value: ...}`."""
 
 _SETTING = re.compile(r"(?:export\s+|ENV\s+|ARG\s+)?([\w.-]+)(?:\s*[=:]\s*|\s+(?=\S+$))(.*)")
+_ELEMENT = re.compile(r"<([\w.:-]+)[^<>]*>([^<]+)</\1>")
+"""Matches an element of XML in a text that is no whole document, such as a fragment or a template."""
 
 
 @lru_cache(maxsize=256)
@@ -119,6 +122,8 @@ def _read_lines(text: str) -> Iterator[Named]:
     for name, value in _list_settings([each.lstrip(" \t#;-") for each in text.splitlines()]):
         yield from read_value(name, value)
     yield from read_text(text)
+    for name, value in _ELEMENT.findall(text):
+        yield from read_value(name, html.unescape(value.strip()))
 
 
 def _list_settings(lines: list[str]) -> Iterator[Named]:

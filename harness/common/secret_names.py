@@ -17,6 +17,8 @@ CREDENTIAL = (
     r"|(?:api|access|account|admin|auth|encryption|licen[cs]e|master|private|secret|signing|shared)_?keys?)"
 )
 
+IDENTIFIERS = ("id", "uuid", "guid", "hash", "sha", "md", "checksum", "digest", "commit", "version")
+
 _PASSWORD, _CREDENTIAL = re.compile(f"{PASSWORD}$"), re.compile(f"{CREDENTIAL}$")
 _DOUBTFUL = re.compile(
     rf"(?:{PASSWORD}|{CREDENTIAL})_|(?:\b|_)(?:key|auth|authorization|login|cookie|salt|psk|pin)$"
@@ -107,6 +109,15 @@ def list_random_words(text: str) -> set[str]:
     """
     words = {each.rstrip("_+-") for each in _WORD.findall(_CERTIFICATE.sub("", text))}
     return set(filter(_is_random, words))
+
+
+def is_identifier(name: str) -> bool:
+    """Whether a name says that its value only identifies something. Such a value looks random, but is no suspect.
+
+    >>> [is_identifier(each) for each in ("cluster_id", "schemaSha256", "EMPTY_MD5", "motd", "valid")]
+    [True, True, True, False, False]
+    """
+    return _split_words(name).rpartition("_")[2] in IDENTIFIERS
 
 
 def _is_random(word: str) -> bool:

@@ -71,7 +71,7 @@ FILES = {
         '<a password="@"/>',
         "<db-password>@</db-password>",
     ],
-    "db.conf": ["requirepass @", '[{default_pass, <<"@">>}].'],
+    "db.conf": ["requirepass @", "port 1\n<password>@</password>", '[{default_pass, <<"@">>}].'],
     ".env": ["\ufeffexport A_TOKEN='@'  # a comment\r\n"],
     "db_password": ["@\n"],
 }
@@ -109,6 +109,11 @@ def test_a_random_word_is_masked_under_any_name_but_no_replay_asks_for_it(name, 
     masking.add_file(Path(name), text.replace("@", RANDOM))
     assert mask(f"I got {RANDOM}.") == f"I got {MASK}."
     assert not masking.has_secret("MOTD", RANDOM)
+
+
+def test_an_identifier_stays_readable():
+    masking.add_file(Path("db.conf"), f"cluster_id = {RANDOM}1\nschema_sha256 = {RANDOM}2\nmotd = {RANDOM}3")
+    assert mask(f"{RANDOM}1 {RANDOM}2 {RANDOM}3") == f"{RANDOM}1 {RANDOM}2 {MASK}"
 
 
 def test_a_random_word_that_the_run_needs_is_spared():
