@@ -196,7 +196,7 @@ class Campaign:
             self._trace(
                 self.budget.end if self._may_trace_on() else self.budget.take_seconds(self._trace_seconds)
             )
-            self._recheck(self.budget.take(shares.RECHECK))
+            self._recheck(self.budget.take(shares.RECHECK if self.planner.has_jobs else 1))
             is_refuted = self.plan.base and self.summary.verdict is Valid.INVALID
             if self.budget.end.has_passed() or is_refuted or len(self.log.records) == before:
                 return

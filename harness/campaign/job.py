@@ -24,7 +24,7 @@ from sunder.harness.campaign.records import AVOIDED, Outcome, Sighting
 from sunder.harness.common.errors import UsageError, format_traceback, identify_error
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_test
-from sunder.harness.config.registry import find_world
+from sunder.harness.config.registry import find_world, options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.execution import LateMistake
 from sunder.harness.core.spec.guarantees import Checks
@@ -166,6 +166,7 @@ class Job(Task, frozen=True, kw_only=True):
             anomalies=_count_anomalies(s.system, result),
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
+            defaults=_list_defaults(s.system) if verdict is Valid.INVALID else {},
             blamed=_list_blamed(s.system, result),
             coverage=coverage.measure(asked, s, result) | {AVOIDED: dict.fromkeys(self.avoided, 1)},
             proved=tuple(proved),
@@ -222,6 +223,7 @@ def copy_sighting(attempt: Path, job: Outcome, known: Collection[str], runs: Pat
         run=name_run(str(folder)),
         seconds=source.environment.get("duration_seconds", 0.0),
         conditions=find_conditions(saved, source.schedule),
+        defaults=_list_defaults(saved.system),
         lines=unusual.list_templates(run_folder.read_logs(folder)),
         last_words=_list_last_words(result),
     )
@@ -252,6 +254,11 @@ def _describe_figures(figures: Figures) -> dict[str, Any]:
         fields |= {"convergence": time.time, "rounds": tuple(time.list_times())}
         fields |= {"came_last": time.note, "advice": time.advice}
     return fields
+
+
+def _list_defaults(system: str) -> dict[str, str]:
+    known = options_of_system(system) or {}
+    return {name: each.text(each.default) for name, each in known.items() if each.varies or each.by_file}
 
 
 def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:

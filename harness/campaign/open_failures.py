@@ -14,7 +14,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.records import Closed, Recheck
 from sunder.harness.campaign.repository import Checkout, Repository
 from sunder.harness.campaign.triage import Summary
+from sunder.harness.config.registry import options_of_system
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, variations
 from sunder.harness.reproduce.attempts import RED, Repeater
@@ -52,10 +53,28 @@ class OpenFailure:
     repeater: Repeater
     repository: Repository | None
     build: Build
-    own: Mapping[str, str]
+    places: Mapping[str, str]
     """The paths and hosts of this campaign."""
     identity: object
     """Identifies this campaign and its build, so that only a resumed campaign continues its attempts."""
+
+    @cached_property
+    def own(self) -> Mapping[str, str]:
+        """The settings that replace those of the run. Raises UsageError if it cannot be read.
+
+        A run does not record the options that had their default. If that value is no longer the default, but still one
+        that campaigns try, the run keeps it. Otherwise, a new order of the values would look like a fix.
+        """
+        saved = read_run(self.repeater.run).settings
+        known, chosen = options_of_system(saved.system) or {}, dict(saved.options)
+        kept = [
+            f"{name}={then}"
+            for name, then in self.entry.example.job.defaults.items()
+            if (option := known.get(name)) and name not in chosen
+            if then != option.text(option.default) and then in map(option.text, option.varies)
+        ]
+        options = ",".join(filter(None, (*kept, self.places.get("options"))))
+        return {**self.places, "options": options} if kept else self.places
 
     def recheck(self) -> Recheck | None:
         """Repeats the run with new seeds, and a small run also with variations. Returns None if the time was too short.

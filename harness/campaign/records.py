@@ -125,6 +125,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     """As in `Result`."""
     conditions: Conditions = Conditions()
     """The faults and settings that an invalid job had."""
+    defaults: dict[str, str] = {}
+    """For an invalid job, the default of each option that is no free text. Its settings leave these values out."""
     traits: tuple[str, ...] = ()
     """The faults and settings of this job that a later job could avoid (workarounds.py)."""
     blamed: dict[str, tuple[str, ...]] = {}

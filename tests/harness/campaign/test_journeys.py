@@ -77,6 +77,23 @@ def test_a_failure_that_no_build_repeats_stays_open_until_it_is_closed(tmp_path:
 
 
 @pytest.mark.slow
+def test_another_default_fixes_no_bug_of_a_value_that_campaigns_still_try(tmp_path: Path) -> None:
+    project = Project(tmp_path, "tiny", "stale-always", CALM | {"seeds": 1, "shrink": False, "again": 0})
+    store = project.folder / "store.py"
+    code = store.read_text().replace("return Server(runtime)", "return Server(runtime, self.threads)")
+    code = code.replace(
+        "__init__(self, runtime):", "__init__(self, runtime, threads):\n        self.threads = threads"
+    )
+    code = code.replace('self.has("stale-always")', '(self.has("stale-always") and self.threads == 1)')
+    store.write_text(code.replace("varies=(4,)", "varies=(1, 4)"))
+    project.commit("Serve stale values with one thread")
+    project.campaign(code=1)
+    store.write_text(code.replace("1, varies=(4,)", "4, varies=(4, 1)"))
+    project.commit("Prefer four threads")
+    assert "Its run still fails" in project.campaign(code=1).said
+
+
+@pytest.mark.slow
 def test_a_mute_ends_with_its_day_and_a_closed_entry_comes_back(tmp_path: Path) -> None:
     project = Project(tmp_path, "tiny", "stale-cache", CALM | {"seeds": 6, "shrink": False})
     project.campaign(code=1)

@@ -120,10 +120,10 @@ def test_a_campaign_owes_a_recheck_only_for_its_own_open_failures() -> None:
     bug = [red("a"), small("a", None)]
     close = ". If you have fixed it, run `sunder bugs runs lost --close`"
     for rechecks, doubt in (
-        ([], "the time was too short to repeat its run"),
+        ([], "the time was too short to repeat its run, so continue with --resume"),
         (
             [Recheck(run="small-a", passes=True)],
-            "the time was too short to compare this build with the one that had it",
+            "the time was too short to compare the builds, so continue with --resume",
         ),
         ([Recheck(run="small-a", passes=True, doubt="it is too rare")], "it is too rare"),
     ):
