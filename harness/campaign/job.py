@@ -257,8 +257,9 @@ def _describe_figures(figures: Figures) -> dict[str, Any]:
 
 
 def _list_defaults(system: str) -> dict[str, str]:
-    known = options_of_system(system) or {}
-    return {name: each.text(each.default) for name, each in known.items() if each.varies or each.by_file}
+    """Leaves out free text, which may be secret, and internal constants."""
+    known = (options_of_system(system) or {}).items()
+    return {n: o.text(o.default) for n, o in known if o.varies or (o.by_file and not o.is_tuning)}
 
 
 def _sort_failures(system: str, result: Result) -> list[tuple[Failure, str]]:
