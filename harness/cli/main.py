@@ -15,13 +15,7 @@ import click
 from sunder.harness.cli.options import load_named_plugins, with_plugins
 from sunder.harness.common import exits, masking, processes, screen, startup
 from sunder.harness.common.building import BuildFailed
-from sunder.harness.common.errors import (
-    MachineProblem,
-    NotSetUp,
-    UsageError,
-    explain_file_error,
-    refuse_unknown,
-)
+from sunder.harness.common.errors import MachineProblem, UsageError, explain_file_error, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.installed_plugins import load_plugins
 from sunder.history import compiled
@@ -141,7 +135,7 @@ def call(arguments: Sequence[str]) -> int:
         if output:
             screen.lines(output, sys.stderr)
         return _complain(message, exits.USAGE)
-    except (UsageError, NotSetUp) as problem:
+    except UsageError as problem:
         return _complain(str(problem), exits.USAGE)
     except click.exceptions.NoArgsIsHelpError as problem:
         click.echo(problem.format_message())

@@ -21,10 +21,6 @@ class MachineProblem(Exception):
     sentence."""
 
 
-class NotSetUp(MachineProblem):
-    """The machine lacks something that the user must provide, such as an engine. A command then exits like after wrong usage."""
-
-
 class NodeProblem(MachineProblem):
     """A problem with the machines that the nodes run on. The message says what to do."""
 

@@ -1,6 +1,7 @@
 """Amazon DynamoDB, a cloud service whose client chooses between strong and eventual consistency for each read."""
 
 import json
+import sys
 import threading
 from contextlib import suppress
 from importlib.util import find_spec
@@ -11,7 +12,6 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 import sunder
-from sunder.harness.common.packages import make_install_command
 from sunder.harness.databases._service import ADDRESS, FOLDER, Service, results
 
 TABLE = "sunder"
@@ -55,7 +55,7 @@ SESSION, CREATING = boto3.session.Session(), threading.Lock()
 
 class Dynamodb(Service):
     emulator = f"PYTHONPATH={FOLDER} exec python3 server.py"
-    install = f"run `{make_install_command(extra='dynamodb')}`"
+    install = f"run `{sys.executable} -m pip install 'moto[dynamodb]' flask flask-cors`"
     guarantees = dict.fromkeys(("append", "wr", "long-fork"), "serializable")
 
     def emulator_folder(self):

@@ -9,7 +9,7 @@ from commands import ROOT
 
 SHELL = """
 break case cd command continue disown do done echo elif else esac eval exec exit export fi for hash if kill local mapfile
-printf pwd read return set shift test then trap type ulimit umask unset until wait while
+declare printf pwd read return set shift test then trap type ulimit umask unset until wait while
 """
 
 BASE_IMAGE = """

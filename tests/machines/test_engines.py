@@ -102,6 +102,5 @@ def test_an_engine_behind_tls_or_ssh_runs_a_test(installed: Shell, remote: str) 
 
 @pytest.mark.parametrize("command", ["doctor --world docker", "image", "run --world docker"])
 def test_podman_is_refused(installed: Shell, command: str) -> None:
-    code = exits.HARNESS_ERROR if command.startswith("doctor") else exits.USAGE
-    printed = installed(f"DOCKER_CONTEXT=podman sunder {command}", code)
+    printed = installed(f"DOCKER_CONTEXT=podman sunder {command}", exits.HARNESS_ERROR)
     assert "Podman is not supported" in printed

@@ -39,7 +39,7 @@ from sunder.harness.cli.commands.run import arguments
 from sunder.harness.cli.options import FILE, option, plugin_option, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
-from sunder.harness.common.errors import MachineProblem, NotSetUp, UsageError
+from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
@@ -293,7 +293,7 @@ def load(name: str, budget: Budget, *, builds: bool) -> None:
 
 
 def check_worlds(plan: config.Plan) -> None:
-    """Raises NotSetUp if this machine cannot run a world of the plan, because all its jobs would fail alike.
+    """Raises MachineProblem if this machine cannot run a world of the plan, because all its jobs would fail alike.
 
     If sunder has fallen back to that world, the message begins with the world that it would have preferred.
     """
@@ -301,7 +301,7 @@ def check_worlds(plan: config.Plan) -> None:
         if WORLDS[name].why_unavailable():
             preferred = [each for each in WORLDS.values() if plan.shares and each.confirmed_in == name]
             reasons = ((each.where, each.why_unavailable()) for each in (*preferred, WORLDS[name]))
-            raise NotSetUp(
+            raise MachineProblem(
                 " ".join(f"No job can run {where}: {why.rstrip('.')}." for where, why in reasons if why)
             )
 

@@ -16,7 +16,7 @@ import requests
 import urllib3.exceptions
 
 from sunder.harness.common import limits
-from sunder.harness.common.errors import NodeProblem, NotSetUp
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import is_in_container, unique_id
 from sunder.harness.worlds.containers.endpoint import find_endpoint
 from sunder.harness.worlds.containers.relay import open_relay
@@ -60,7 +60,7 @@ POLL_S = 1.0
 """The time between two looks at something that the engine is doing."""
 
 
-class NoEngine(DockerProblem, NotSetUp):
+class NoEngine(DockerProblem):
     """No Docker engine is reachable."""
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
-from sunder.harness.common.errors import NodeProblem, NotSetUp
+from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.processes import count_cores
 from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.parts import Deployment, Timing
@@ -247,11 +247,12 @@ class Docker(ContainerWorld):
 
     def diagnose(self) -> Diagnosis:
         from sunder.harness.worlds.containers.building import NoImage
+        from sunder.harness.worlds.containers.engine import NoEngine
         from sunder.harness.worlds.containers.provider import examine_containers
         from sunder.harness.worlds.containers.route import find_obstacle
 
         obstacle = ""
-        with suppress(NotSetUp, NoImage):  # the diagnosis reports these
+        with suppress(NoEngine, NoImage):  # the diagnosis reports these
             obstacle = find_obstacle()
         if not obstacle:
             return examine_containers()

@@ -36,7 +36,7 @@ def test_a_run_with_an_impossible_fault_is_refused_with_a_remedy(without: set[st
     assert list(tmp_path.glob("runs/*/*/history.jsonl.gz")) == []
 
 
-def test_if_even_kill_is_impossible_the_machines_are_reported(without: set[str]) -> None:
-    without |= {"clock", "kill"}
+def test_if_even_kill_and_pause_are_impossible_the_machines_are_reported(without: set[str]) -> None:
+    without |= {"clock", "kill", "pause"}
     told = printed(["run", "--nemesis", "clock", "--seed", "1", "--time", "1s"], 255).err
     assert told.splitlines()[-1] == "sunder: Load fuse."

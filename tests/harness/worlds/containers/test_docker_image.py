@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from commands import printed, refused
+from commands import printed
 from containers import node_image
 from docker_nodes import docker_engine
 
@@ -98,7 +98,8 @@ def test_without_an_engine_one_sentence_says_what_to_do(words, monkeypatch, tmp_
     if "replay" in words:
         printed(["run", "--time", "1s", "--seed", "1", "--nemesis", "none"])
         Path("saved.json").write_text(printed(["replay", "runs/latest", "--dry-run"]).out)
-    assert "install one" in refused(words.split())
+    [said] = printed(words.split(), 255).err.splitlines()[-1:]
+    assert said.startswith("sunder: ") and "install one" in said
 
 
 @pytest.mark.alone
