@@ -1,7 +1,6 @@
 """Amazon DynamoDB, a cloud service whose client chooses between strong and eventual consistency for each read."""
 
 import json
-import sys
 import threading
 from contextlib import suppress
 from importlib.util import find_spec
@@ -55,7 +54,7 @@ SESSION, CREATING = boto3.session.Session(), threading.Lock()
 
 class Dynamodb(Service):
     emulator = f"PYTHONPATH={FOLDER} exec python3 server.py"
-    install = f"run `{sys.executable} -m pip install 'moto[dynamodb]' flask flask-cors`"
+    install = "install the packages `moto[dynamodb]`, `flask` and `flask-cors` beside sunder"
     guarantees = dict.fromkeys(("append", "wr", "long-fork"), "serializable")
 
     def emulator_folder(self):
