@@ -28,13 +28,14 @@ from sunder.harness.campaign.triage import Summary
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce import inputs, variations
+from sunder.harness.reproduce.attempt_ids import ORIGINAL
 from sunder.harness.reproduce.attempts import RED, Repeater
 from sunder.harness.reproduce.changes import check_scheduling
 from sunder.harness.reproduce.comparison import TIMES_MIN, TOO_RARE, Comparison, repeat_whole_run
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.reproduce.executor import Build
 from sunder.harness.reproduce.old_failures import Others, read_original
-from sunder.harness.reproduce.series import Make, Series, make_key
+from sunder.harness.reproduce.series import UNSEEN_MAX, Make, Series, make_key
 from sunder.harness.results.environment import commit_of
 from sunder.harness.results.run_folder import read_run
 
@@ -135,8 +136,11 @@ class OpenFailure:
             open_old=open_old,
         )
         comparison = Comparison(others, variations.COUNT)
-        answer = comparison.decide(TIMES_MIN, lambda: not repeater.is_late())
-        rates = "; ".join(map(str, comparison.measured))
+        if _never_fails(others.old):
+            answer, rates = TOO_RARE, str(others.old)
+        else:
+            answer = comparison.decide(TIMES_MIN, lambda: not repeater.is_late())
+            rates = "; ".join(map(str, comparison.measured))
         if answer.word == "fixed":
             companions = old_runs.select_companions(self.summary.folder, [self.entry], asked)
             gone = sorted({each.symptom for each in comparison.list_gone(companions, open_new)})
@@ -174,3 +178,9 @@ class OpenFailure:
         if commits == [self.summary.started.revision]:
             return "the same commit has shown it"
         return ""
+
+
+def _never_fails(old: Series) -> bool:
+    """Whether the old build passes all that could show the failure. The builds then need not take turns, which is slow."""
+    old.extend([ORIGINAL])
+    return old.shows(UNSEEN_MAX) is False and old.select_new_runs("failed").shows(UNSEEN_MAX) is False
