@@ -37,6 +37,7 @@ from sunder.harness.reproduce.executor import Build
 from sunder.harness.reproduce.old_failures import Others, read_original
 from sunder.harness.reproduce.series import UNSEEN_MAX, Make, Series, make_key
 from sunder.harness.results.environment import commit_of
+from sunder.harness.results.recording import discard_folder
 from sunder.harness.results.run_folder import read_run
 
 VARIATIONS = 6
@@ -113,10 +114,18 @@ class OpenFailure:
         assert self.entry.recheck is not None, self.entry
         repeater, asked, source = self.repeater, self.entry.failure, inputs.read(self.repeater.run)
         commit, *without = (checkout.repository.find_commit(each) for each in self._name_old_commits())
-        seen_on_old = dict[Path, str]()
+        seen_on_old, symptoms = dict[Path, str](), {asked.symptom}
+
+        def notice_on_old(attempt: Path, build: str) -> None:
+            """Keeps only the first attempt with each other symptom, because the old build may fail hundreds of times."""
+            if (shown := {each.symptom for each in inputs.read(attempt).list_failures()}) <= symptoms:
+                discard_folder(attempt)
+            else:
+                seen_on_old[attempt] = build
+                symptoms.update(shown)
 
         def open_old(run: Path, failure: Failure) -> Series:
-            there = replace(repeater, run=run, failure=failure, notice=seen_on_old.__setitem__)
+            there = replace(repeater, run=run, failure=failure, notice=notice_on_old)
             series = on_commit(there, self.own, checkout, commit, without)
             series.key = make_key(series.key, self.identity)
             return series
