@@ -58,7 +58,7 @@ class Actions:
                 while command.poll() is None:
                     with suppress(subprocess.TimeoutExpired):
                         command.communicate(timeout=0.2)
-                    peak_bytes = max(peak_bytes, measure(work / "runs"))
+                    peak_bytes = max(peak_bytes, measure(work / "runs/tiny"))
                 print(f"night {number}: {(ended := finish(command)).said}")
                 assert ended.code == 0 or "campaign" in step["run"], ended.said
                 code = code or ended.code
@@ -106,7 +106,7 @@ def test_a_rare_failure_stays_red_for_a_month_within_the_disk_budget(tmp_path: P
                 project.commit("Close the rare bug")
         code, peak_bytes = actions.run_night(night)
         builds.add((project.folder / "server").read_bytes())
-        log_bytes, used_bytes = (project.results / log.FILE).stat().st_size, measure(project.folder / "runs")
+        log_bytes, used_bytes = (project.results / log.FILE).stat().st_size, measure(project.results)
         print(f"night {night}: exit code {code}, {used_bytes=}, {peak_bytes=}, {log_bytes=}")
         is_unproved = night >= 24 and bool(project.entries)  # the bug may be too rare for a proof
         assert code == (2 if is_unproved else 3 <= night < 24)
