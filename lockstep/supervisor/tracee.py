@@ -110,10 +110,10 @@ class Tracer:
     @contextmanager
     def watching(self) -> Generator[None]:
         def handle(*_: object) -> None:
+            signal.setitimer(signal.ITIMER_REAL, 0)  # a slow machine would nest the calls
             self.tick()
-            signal.setitimer(
-                signal.ITIMER_REAL, TICK_S
-            )  # only now, because a slow machine would nest the calls
+            # Python misses a signal that arrives just before it blocks in a wait, so the timer must repeat.
+            signal.setitimer(signal.ITIMER_REAL, TICK_S, TICK_S)
 
         signal.signal(signal.SIGALRM, handle)
         handle()
@@ -121,6 +121,7 @@ class Tracer:
             yield
         finally:
             signal.signal(signal.SIGALRM, lambda _number, _frame: None)
+            signal.setitimer(signal.ITIMER_REAL, 0)
 
     def tick(self) -> None:
         """Raises Unmodelled if the awaited thread will not stop. Counts CPU time, so a busy machine changes nothing."""
