@@ -5,8 +5,6 @@ The exit code is 1 if a test fails, hangs or is skipped. No failed test runs aga
 Tests in containers mostly wait. So they run in one lane, and all other parts use the spare CPU in two more.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -3,8 +3,6 @@
 A test belongs to the first part that selects it. CI fails if there is none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path

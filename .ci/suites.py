@@ -4,8 +4,6 @@ Only tests that pass on Linux run in lockstep. It fails if too few of them pass,
 or if suite-differences.toml lacks a difference. It needs root, and `.ci/install suites`.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -3,8 +3,6 @@
 Each function returns a new graph, which the caller may change. Explanations use this module, but no checker does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 

@@ -3,13 +3,11 @@
 If a guarantee is malformed, its checker reports the mistake and does not judge the history.
 """
 
-from typing import Annotated, Any, Literal, TypeVar, get_args
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 
 from sunder.history.history import History, Operation, get_guarantee_options
-
-T = TypeVar("T")
 
 Replicas = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -241,6 +239,6 @@ class ResourceGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         return {name: limit for name, limit in limits.items() if limit}
 
 
-def guarantee_of(history: History, checker: str, kind: type[T]) -> T:
+def guarantee_of[T](history: History, checker: str, kind: type[T]) -> T:
     """Returns the guarantee that a checker judges. Options that the header does not declare have their default values."""
     return msgspec.convert(get_guarantee_options(history, checker), kind)

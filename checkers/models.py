@@ -101,7 +101,7 @@ class Modelled(Object):
         asked = f"step({', '.join(map(repr, inputs))})"
         try:
             answer = self._step(*deepcopy(inputs))  # the function may change its arguments
-        except (Undecidable, MemoryError):
+        except Undecidable, MemoryError:
             raise  # a limit of the checker, not a mistake in the user's function
         except Exception as problem:
             raise self._wrong(f"{asked} raised {type(problem).__name__}: {problem}") from problem

@@ -101,7 +101,7 @@ def _judge_part(name: str, history: History) -> Verdict:
     """Judges a changed copy of a history. Raises OverBudget if the time is over, so that no further copy is judged."""
     try:
         return CHECKERS[name]().check(history)
-    except (OverBudget, TooLarge, MemoryError):
+    except OverBudget, TooLarge, MemoryError:
         raise
     except Exception as problem:  # the anomaly is proven, even if its explanation fails
         return conclude(history, name, undecided=repr(problem))

@@ -1,7 +1,5 @@
 """What a proof covers: how many operations or observations, on which nodes, and in which time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 

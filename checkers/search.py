@@ -23,15 +23,13 @@ If calls that are used twice lead to ever new states, as pushes on a stack do, a
 abandoned as soon as one event costs it much more than any event has cost a strict search.
 """
 
-from __future__ import annotations
-
 from bisect import insort
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
 from copy import copy
 from itertools import count
 from operator import itemgetter
-from typing import Any, Literal, NamedTuple, Self, TypeVar
+from typing import Any, Literal, NamedTuple, Self
 
 import msgspec
 
@@ -375,10 +373,7 @@ SHRINKING_LAST = 8
 """The first step of shrinking tries to keep only the last calls, up to this number."""
 
 
-T = TypeVar("T", bound=Object)
-
-
-def shrink(of: T, impossible: Call, search: Callable[[T, int], Result]) -> list[Call]:
+def shrink[T: Object](of: T, impossible: Call, search: Callable[[T, int], Result]) -> list[Call]:
     """Returns a few calls that have no valid order, no matter what the other calls did.
 
     `impossible` is the call at which the search through all calls failed.

@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from enum import StrEnum
 from functools import cache, partial
 from operator import attrgetter
-from typing import Any, ClassVar, Literal, TypeVar
+from typing import Any, ClassVar, Literal
 
 import msgspec
 
@@ -18,8 +18,6 @@ from sunder.history.history import NEVER, History, Operation, Undecidable
 from sunder.history.limits import printable
 from sunder.history.op import Header
 from sunder.history.own_keys import is_own_key
-
-T = TypeVar("T")
 
 
 class Valid(StrEnum):
@@ -181,7 +179,7 @@ class Verdict(msgspec.Struct, frozen=True, kw_only=True):
         """Whether this result makes the run invalid."""
         return self.judged and self.valid is Valid.INVALID
 
-    def reword(self, anomalies: Sequence[Anomaly]) -> "Verdict":
+    def reword(self, anomalies: Sequence[Anomaly]) -> Verdict:
         """Returns an invalid verdict with the same anomalies in another order or in other words."""
         reason = ": ".join(filter(None, (self.overview, reason_of(anomalies, self.more))))
         return msgspec.structs.replace(self, anomalies=tuple(anomalies), reason=reason)
@@ -405,7 +403,7 @@ def _keep_anomaly(anomaly: Anomaly) -> Anomaly:
     return anomaly
 
 
-def select_shown(anomalies: Sequence[T], kind: Callable[[T], Hashable]) -> list[T]:
+def select_shown[T](anomalies: Sequence[T], kind: Callable[[T], Hashable]) -> list[T]:
     """Returns the first ANOMALIES_MAX anomalies, with at least one of each kind.
 
     >>> select_shown([*["lost"] * 30, "phantom"], str)[-2:]

@@ -101,7 +101,7 @@ class Awaited(msgspec.Struct):
     """If several writes make the event, the replay waits for the one with this byte of its content."""
 
     @classmethod
-    def at(cls, events: Sequence[Event], place: int, offset: int) -> "Awaited":
+    def at(cls, events: Sequence[Event], place: int, offset: int) -> Awaited:
         event, stream = events[place], _name_stream(events[place])
         earlier = (each for each in events[:place] if each.at_ns == event.at_ns)
         return cls(event, sum(_name_stream(each) == stream for each in earlier), offset)
@@ -144,7 +144,7 @@ def read_version(file: Path) -> int | None:
     try:
         with limits.regular(file, follow_links=False) as opened:
             return int(blocks.read_comment(opened))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -156,7 +156,7 @@ def read(file: Path) -> list[Event]:
     versions.CAPTURE.check(read_version(file), Malformed, file)
     try:
         return unpack(limits.unpack_body(limits.read_stored_file(file, 2 * BYTES_MAX), 2 * BYTES_MAX))
-    except (OSError, ValueError, Malformed):
+    except OSError, ValueError, Malformed:
         return []
 
 
@@ -169,7 +169,7 @@ def unpack(content: bytes) -> list[Event]:
             return []  # no run keeps so many events, and they could fill the memory
         events = msgspec.msgpack.decode(encoded, type=list[Event])
         is_version_1 = _VERSION_1.match(memoryview(encoded)[:6]) is not None
-    except (ValueError, msgspec.MsgspecError, RecursionError):
+    except ValueError, msgspec.MsgspecError, RecursionError:
         return []
     for each in events:
         each.at_ns -= zero_ns

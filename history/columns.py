@@ -3,8 +3,6 @@
 The arrays contain only the fields that kernels need. `History.operation` returns the complete operation of a row.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import defaultdict, namedtuple
 from collections.abc import Callable, Iterable

@@ -6,19 +6,15 @@ only for large histories (see `worthwhile`).
 Only numba's public interface is used, because users may have any release of it.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import cache
 from mmap import mmap
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from sunder.history.user_folders import find_user_folder
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class NoColumns(Exception):
@@ -85,7 +81,7 @@ def available() -> bool:
     """Whether numba works here. If it does not, says once what to install, and ordinary Python judges the history."""
     try:
         import numba as _  # noqa: F401, PLC0415  costs most of a second  # pyright: ignore[reportMissingTypeStubs]
-    except (ImportError, OSError):  # OSError: numba's native library cannot be loaded
+    except ImportError, OSError:  # OSError: numba's native library cannot be loaded
         _report_once(MISSING)
         return False
     return True
@@ -104,7 +100,7 @@ def unwrapped_signals() -> Generator[None]:
         raise problem.__cause__ from None
 
 
-def portable(function: F) -> Callable[[bool], F]:
+def portable[F: Callable[..., Any]](function: F) -> Callable[[bool], F]:
     """Offers a function in two versions: `portable(f)(True)` is compiled, and `portable(f)(False)` is ordinary Python.
 
     Use it for functions that also judge small histories. These functions must not call other kernels.
@@ -113,7 +109,7 @@ def portable(function: F) -> Callable[[bool], F]:
     return lambda fast: compiled() if fast else function
 
 
-def inlined(function: F) -> F:
+def inlined[F: Callable[..., Any]](function: F) -> F:
     """Like `kernel`, but each caller gets its own copy of the machine code.
 
     Use it for functions that take tuples of arrays, if they are short or have only one caller. Without a copy, passing
@@ -122,7 +118,7 @@ def inlined(function: F) -> F:
     return kernel(function, forceinline=True)
 
 
-def kernel(function: F, **options: Any) -> F:
+def kernel[F: Callable[..., Any]](function: F, **options: Any) -> F:
     """Compiles a function when it is first called, or loads its machine code from the cache. `options` are those of numba.
 
     Kernels only work on numbers and numpy arrays. They may call other kernels, but no Python functions.

@@ -20,7 +20,7 @@ def duration_seconds(text: str | float) -> float:
             return sign * sum(float(amount) * _UNIT_SECONDS[unit] for amount, unit in parts)
     try:
         seconds = float(text)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         seconds = math.nan
     if isinstance(text, bool) or not math.isfinite(seconds):
         raise ValueError("write a duration such as 500ms, 60s, 2m or 1h30m")

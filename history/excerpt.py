@@ -1,7 +1,5 @@
 """A part of a long history, in which events keep their indexes."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from operator import attrgetter

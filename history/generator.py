@@ -10,8 +10,6 @@ The functions in this file make generators from simpler ones. For example:
 The design follows `jepsen.generator`.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Callable, Iterator

@@ -1,13 +1,9 @@
 """Groups operations and other items by a key."""
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
-
-K = TypeVar("K")
-T = TypeVar("T")
 
 
-def group_by(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
+def group_by[T, K](items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     """Returns the items with each key, in their order. Unlike `itertools.groupby`, it needs no sorted items."""
     found: dict[K, list[T]] = {}
     for each in items:

@@ -1,7 +1,5 @@
 """A finished history: events, paired into operations. Checkers see nothing else of a run."""
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_left
 from collections import defaultdict
@@ -9,7 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
@@ -23,7 +21,6 @@ from sunder.history.values import as_mapping
 if TYPE_CHECKING:
     from sunder.history.columns import Columns
 
-T = TypeVar("T")
 
 LARGE_EVENTS = 50_000
 """A history with at least this many events is large. For large histories, reports are simpler and explain fewer anomalies."""
@@ -277,7 +274,7 @@ class History:
 
         return columns(self.events)
 
-    def run_kernels(self, judge: Callable[[History], T], *, small: bool = False) -> T | None:
+    def run_kernels[T](self, judge: Callable[[History], T], *, small: bool = False) -> T | None:
         """Returns the result of compiled kernels, or None if ordinary Python code has to judge the history.
 
         Python code judges the history if it is small or does not fit into columns, or if numba is not installed. With
@@ -303,7 +300,7 @@ class History:
     def _results(self) -> dict[Callable[[History], Any], Any]:
         return {}
 
-    def once(self, compute: Callable[[History], T]) -> T:
+    def once[T](self, compute: Callable[[History], T]) -> T:
         """Returns `compute(self)`, but computes it only on the first call. Checkers use this to share intermediate results."""
         if compute not in self._results:
             self._results[compute] = compute(self)
@@ -375,7 +372,9 @@ def pair_events(events: Iterable[Op]) -> tuple[Operation, ...]:
         elif other is not None:
             completions[other.index] = event
     indexes = [op.index for op in invocations]
-    return tuple(map(Operation, invocations, map(completions.get, indexes), map(parents.get, indexes)))
+    return tuple(
+        map(Operation, invocations, map(completions.get, indexes), map(parents.get, indexes), strict=False)
+    )
 
 
 def match_events(events: Iterable[Op]) -> Iterator[tuple[Op, Op | None]]:

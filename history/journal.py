@@ -1,7 +1,5 @@
 """Writes and reads the journal: the file that contains the history of a run, with one line of JSON for each event."""
 
-from __future__ import annotations
-
 import builtins
 import io
 import os
@@ -263,7 +261,7 @@ def _map_file(file: BinaryIO) -> mmap | None:
         return None
     try:
         return mmap(file.fileno(), 0, prot=PROT_READ)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

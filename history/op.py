@@ -1,7 +1,5 @@
 """The records of a history: a header that describes the run, and one event for each invocation and completion."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 import msgspec

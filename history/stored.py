@@ -1,7 +1,5 @@
 """Large histories, whose events stay in the file and are decoded when needed."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 from array import array

@@ -115,7 +115,7 @@ def has_operations(path: Path) -> bool:
     """Whether a client has begun an operation in this journal. One that is damaged after its header may have some."""
     try:
         stream = JournalStream(path)
-    except (Malformed, OSError):
+    except Malformed, OSError:
         return False
     with closing(stream), suppress(Malformed):
         while events := stream.read():

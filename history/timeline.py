@@ -1,7 +1,5 @@
 """A whole run at a coarse grain, in bounded memory: the outcomes and latencies of each node's operations over time."""
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
@@ -152,5 +150,7 @@ class Timeline:
         for node, rows in self._counts.items():
             merged: dict[int, array[int]] = {}
             for at, row in rows.items():
-                merged[at // 2] = array("I", map(add, merged[at // 2], row)) if at // 2 in merged else row
+                merged[at // 2] = (
+                    array("I", map(add, merged[at // 2], row, strict=False)) if at // 2 in merged else row
+                )
             self._counts[node] = merged

@@ -1,13 +1,11 @@
 """Kernels that read integers and names in the text of a history, and give each distinct name a number."""
 
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from sunder.history.columns import NEVER, Int32, Int64, Uint8
 from sunder.history.compiled import kernel
-
-T = TypeVar("T")
 
 REJECTED = -1
 """The value that functions return instead of a position if the text does not have the expected form."""
@@ -115,7 +113,7 @@ def _rehash(slots: Int32, hashes: Int64, count: int) -> None:
         slots[slot] = code
 
 
-def space(table: type[T], size: int, *dtypes: Any) -> T:
+def space[T](table: type[T], size: int, *dtypes: Any) -> T:
     """Returns a named tuple of new arrays with these types."""
     return table(*(np.zeros(size, dtype) for dtype in dtypes))
 
@@ -129,7 +127,7 @@ def _with_space(array: Any, used: Any, more: int) -> Any:
     return larger
 
 
-def each_with_space(table: T, used: Any, more: int) -> T:
+def each_with_space[T](table: T, used: Any, more: int) -> T:
     """Returns a named tuple of arrays with the same first `used` entries, and space for `more` entries after them."""
     several: Any = table
     return type(several)(*(_with_space(column, used, more) for column in several))

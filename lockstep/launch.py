@@ -1,7 +1,5 @@
 """Starts the supervisor, and waits for its end."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re

@@ -1,7 +1,5 @@
 """What the controller can ask the supervisor. `connect` returns an object with these methods."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from signal import Signals
 from typing import Literal, NamedTuple, Protocol

@@ -4,8 +4,6 @@ The simulator and the harness use this arithmetic for clock faults. On real node
 does the same in machine code.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 MILLION = 1_000_000

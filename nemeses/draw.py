@@ -1,9 +1,6 @@
 """Random choices. Each one depends only on the seed and on its purpose, not on earlier choices."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 Draw = Callable[..., int]
 """`draw(what, *identity)` returns 64 random bits that depend only on the seed and the arguments."""
@@ -28,6 +25,6 @@ def log_uniform(low: int, high: int, draw: Draw, *identity: object) -> int:
     return between(min(start, high), min(2 * start, high), draw, *identity)
 
 
-def choose(items: Sequence[T], draw: Draw, *identity: object) -> T:
+def choose[T](items: Sequence[T], draw: Draw, *identity: object) -> T:
     """Returns a random item."""
     return items[draw(*identity) % len(items)]

@@ -114,9 +114,7 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
         return found if only_links else tuple(node for node in found if node not in self.protected)
 
 
-def plan_parts(
-    injections: "Injections", windows: list[tuple[int, int]], interval_ns: int
-) -> list[TimedFault]:
+def plan_parts(injections: Injections, windows: list[tuple[int, int]], interval_ns: int) -> list[TimedFault]:
     """Plans the faults of a run: a burst about every `interval_ns`.
 
     `windows` contains the begin and end of each part of the run. There is a Quiesce between two parts.

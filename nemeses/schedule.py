@@ -1,7 +1,5 @@
 """A schedule lists every operation and fault of a run with its time, so that the run can be repeated, edited and shrunk."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

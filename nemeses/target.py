@@ -7,7 +7,7 @@ A fault can name a target instead of a node. For example, `primaries of k0` stan
 import re
 from collections import Counter
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -17,7 +17,6 @@ from sunder.nemeses.fault import Action
 LINKS = ("blocked", "links")
 """The names of the fault fields that list network links."""
 
-AnyFault = TypeVar("AnyFault", bound=Action)
 
 LEADER = "leader"
 LAST = "last to answer"
@@ -95,7 +94,7 @@ def find_victim(fault: msgspec.Struct) -> str:
     return next(iter(list_victims(fault)), "")
 
 
-def resolve_targets(fault: AnyFault, found: Mapping[str, tuple[str, ...]]) -> AnyFault:
+def resolve_targets[AnyFault: Action](fault: AnyFault, found: Mapping[str, tuple[str, ...]]) -> AnyFault:
     """Replaces each target in a fault with its nodes.
 
     Leaves out links between nodes of the same target, and links from a node to itself.

@@ -3,8 +3,6 @@
 This is the only place that pairs the faults of a history with their heals. A fault ends on each of its nodes separately.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from contextlib import suppress

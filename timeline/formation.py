@@ -70,7 +70,7 @@ class Formed(msgspec.Struct, frozen=True, omit_defaults=True):
             )
         return ""
 
-    def decline(self, before: "Formed") -> str:
+    def decline(self, before: Formed) -> str:
         """Describes what worked `before` the faults and no longer works. Returns "" if everything still works.
 
         A failover exchanges the roles of nodes, so only the numbers of standbys are compared. Read-only nodes count only

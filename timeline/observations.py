@@ -2,15 +2,13 @@
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from sunder.history.alarms import Exit, Processes
 from sunder.history.history import History, Operation, Undecidable
 from sunder.history.op import PROBE
-
-T = TypeVar("T")
 
 STAGES = ("quiet", "read")
 """The times at which nodes are observed. `quiet` is after recovery, but before any final read. `read` is after every
@@ -37,7 +35,7 @@ class Stage(msgspec.Struct, frozen=True):
         return key in (self.replicas[node].meta.get("deleted") or ())
 
 
-def read_observation(probe: Operation, kind: type[T]) -> T:
+def read_observation[T](probe: Operation, kind: type[T]) -> T:
     """Returns the value of an observation. Raises Undecidable if it does not have this type."""
     try:
         return msgspec.convert(probe.value, kind)
@@ -47,12 +45,12 @@ def read_observation(probe: Operation, kind: type[T]) -> T:
         ) from None
 
 
-def read_observations(history: History, name: str, kind: type[T]) -> list[tuple[Operation, T]]:
+def read_observations[T](history: History, name: str, kind: type[T]) -> list[tuple[Operation, T]]:
     """Returns each observation of this name with its value. Raises Undecidable if one does not have this type."""
     return [(probe, read_observation(probe, kind)) for probe in history.select_observations(name)]
 
 
-def read_valid(probes: Iterable[Operation], kind: type[T]) -> T | None:
+def read_valid[T](probes: Iterable[Operation], kind: type[T]) -> T | None:
     """Returns the value of the first of these observations that has this type, or None."""
     for probe in probes:
         with suppress(msgspec.ValidationError):

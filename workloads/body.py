@@ -5,7 +5,7 @@ A register stores only this id. Sets and carts store JSON text that starts with 
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -31,14 +31,12 @@ RAW_BYTES_MAX = 80
 _encode = msgspec.json.Encoder().encode
 _decode = msgspec.json.Decoder(Body).decode
 
-T = TypeVar("T", bound=Body)
-
 
 def encode(body: Body) -> str:
     return _encode(body).decode()
 
 
-def readable(values: Iterable[Value], kind: type[T]) -> list[T]:
+def readable[T: Body](values: Iterable[Value], kind: type[T]) -> list[T]:
     """Decodes values. Skips malformed ones."""
     found: list[T] = []
     for value in values:
@@ -54,7 +52,7 @@ def id_of(value: Value | bytes) -> int | str:
         return value
     try:
         return _decode(_as_bytes(value)).id
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return quote_body(value)
 
 

@@ -3,11 +3,9 @@
 These workloads only choose the operations. Their clients send each operation to the system and record the answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from inspect import getdoc
-from typing import Any, Concatenate, ParamSpec
+from typing import Any, Concatenate
 
 import msgspec
 
@@ -20,7 +18,6 @@ from sunder.workloads.invoker import Invoker
 from sunder.workloads.workload import Options, Workload
 
 Keys = Callable[[Options], list[str]]
-Fields = ParamSpec("Fields")
 
 
 def number_keys(word: str) -> Keys:
@@ -161,7 +158,7 @@ class PassThrough(Declared, frozen=True, kw_only=True):
         return Signal(self.name, self.make_read(keys[0], options))
 
 
-def workload(
+def workload[**Fields](
     kind: Callable[Concatenate[str, str, Callable[[Options], Generator], Fields], Declared] = PassThrough,
     *args: Fields.args,
     **fields: Fields.kwargs,

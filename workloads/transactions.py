@@ -38,7 +38,7 @@ class _Asking(msgspec.Struct, frozen=True):
             active[slot] = (max(active)[0] + 1, 0) if retired else (key, writes + 1)
         return Ask("txn", value=steps), _Asking(self.write, tuple(active), self.made + 1)
 
-    def skip(self, count: int) -> "_Asking":
+    def skip(self, count: int) -> _Asking:
         """Goes on with keys that so many transactions cannot have reached."""
         return _Asking(self.write, tuple((key + count, 0) for key, _ in self.active), self.made + count)
 

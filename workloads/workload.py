@@ -178,7 +178,7 @@ class Workload:
         """Whether the methods of this class of clients show that it can run the workload."""
         return bool(self.methods) and has_methods(client, self.methods)
 
-    def adapt(self, requests: Requests) -> "Workload":
+    def adapt(self, requests: Requests) -> Workload:
         """Returns the workload that a test runs with such a client. Override this if its traits depend on the client."""
         return self
 

@@ -11,8 +11,6 @@ transactions cannot have polled each other's records.
 The kinds of anomalies are the same as in Jepsen's kafka workload.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right, insort
 from collections import Counter, defaultdict
 from collections.abc import Iterator

@@ -7,8 +7,6 @@ This file judges small histories and explains anomalies. For large histories, ch
 sets with anomalies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -7,8 +7,6 @@ What may replace a write depends on the store. If it keeps siblings, only a writ
 (checkers/registers/version_graph.py). In a plain register, every write may, unless it is certainly older (overwrites.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import Any

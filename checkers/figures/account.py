@@ -1,7 +1,5 @@
 """The account of a key whose writes name what they replace: the fate of each write, and the old values that remain."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any

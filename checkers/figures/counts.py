@@ -1,11 +1,9 @@
 """The values of the figures. Results and campaign logs store them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from enum import StrEnum
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -133,10 +131,9 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 NOTHING_MEASURED = Figures()
 
 
-Counts = TypeVar("Counts", WriteCounts, SiblingCounts, ReadCounts)
-
-
-def add_counts(counts: Iterable[Counts | None]) -> Counts | None:
+def add_counts[Counts: (WriteCounts, SiblingCounts, ReadCounts)](
+    counts: Iterable[Counts | None],
+) -> Counts | None:
     """Returns the sum of the counts that exist, or None if there are none."""
     known = [each for each in counts if each is not None]
     return sum(known[1:], known[0]) if known else None

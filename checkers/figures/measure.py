@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
@@ -14,8 +14,6 @@ from sunder.checkers.health.digests import read_catchups
 from sunder.checkers.health.restore import timelines
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.history.history import History, Malformed, TooLarge, Undecidable
-
-T = TypeVar("T")
 
 DIVERGED = ("diverged", "digests-differ", "other-position")
 """The kinds of anomaly which show that replicas still differed when their time was over."""
@@ -92,7 +90,7 @@ def _find_doubt(time: Agreement, verdicts: Verdicts) -> str:
     return next((each.reason for each in relied if each.valid is Valid.UNKNOWN), "")
 
 
-def _unless_undecidable(compute: Callable[[], T]) -> T | None:
+def _unless_undecidable[T](compute: Callable[[], T]) -> T | None:
     with suppress(Undecidable, Malformed, TooLarge, MemoryError):  # the checkers report why
         return compute()
     return None

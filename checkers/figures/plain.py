@@ -1,7 +1,5 @@
 """The account of a plain register, in which every write overwrites the value: the fate of each write."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

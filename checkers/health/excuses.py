@@ -232,7 +232,7 @@ class Excuses:
     def _declared(self) -> list[Excuse]:
         return [*_list_declared(self._history)]
 
-    def _get_index(self, incident: Incident) -> "_Index":
+    def _get_index(self, incident: Incident) -> _Index:
         # A declared exit is also expected during the next start of the incident's node, so alarms need one index per
         # node.
         key = incident.kinds, incident.node if IncidentKind.ALARM in incident.kinds else None

@@ -91,7 +91,7 @@ def _proof(history: History) -> Proof:
         )
     try:
         [formed, *later] = [msgspec.convert(op.value, Formed) for op in history.select_observations(name)]
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         return mark_unmet(
             name, "the history does not show whether the cluster had formed; `read_every_node` may be off"
         )

@@ -5,8 +5,6 @@ refused. So one slow node causes an outage only if the clients depend on it. A t
 If only one kind of operation fails, such as `put` while a database has no leader, this is an outage too.
 """
 
-from __future__ import annotations
-
 import sys
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence

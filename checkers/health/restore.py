@@ -6,8 +6,6 @@ operations between a backup and the end of its restore may or may not have taken
 must have taken effect.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from itertools import groupby

@@ -4,8 +4,6 @@ Each get, put, delete and compare-and-set counts as a small transaction. The che
 at the level `causal`. This level also requires that all clients agree on which of several concurrent writes came last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -7,8 +7,6 @@ effect late or never. `checkers/search.py` searches for a valid order of the ope
 Source: Herlihy and Wing, "Linearizability", 1990.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from sunder.checkers import models

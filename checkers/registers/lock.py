@@ -4,8 +4,6 @@ The operations must have an order in which acquires and releases of the lock alt
 fencing token, a number that must be greater than all earlier tokens of the lock.
 """
 
-from __future__ import annotations
-
 from bisect import bisect
 from collections import Counter
 from heapq import heappop, heappush

@@ -4,8 +4,6 @@ A register holds one value or nothing. An operation can expect a value, write on
 the value that it returned. A compare-and-set expects the old value and writes the new one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, Self

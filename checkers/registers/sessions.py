@@ -7,8 +7,6 @@ siblings, and checkers/registers/register_sessions.py judges plain registers.
 Source: Terry et al., "Session guarantees for weakly consistent replicated data", 1994.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping

@@ -4,8 +4,6 @@ The method follows Bailis et al., "Probabilistically bounded staleness", 2012. A
 neither the written value nor a newer one.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter

@@ -4,18 +4,14 @@ A write replaces the values in its context, which lists what its client had read
 have taken effect (ok and info). The servers' own clocks are ignored, because they may be wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping, Set
 from functools import cached_property
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from sunder.history.history import NEVER, History, Operation, Undecidable, get_guarantee_options
-
-T = TypeVar("T")
 
 
 class Reply(msgspec.Struct, frozen=True, gc=False):
@@ -143,7 +139,7 @@ class Graph(msgspec.Struct, kw_only=True, dict=True):
         puts, index = self.puts, write.index
         return tuple([v for v in context(write) if v in puts and puts[v].index < index])
 
-    def first_to_replace(self, writes: Iterable[tuple[T, Iterable[Any]]]) -> dict[Any, T]:
+    def first_to_replace[T](self, writes: Iterable[tuple[T, Iterable[Any]]]) -> dict[Any, T]:
         """Maps each replaced id to the first write that replaced it, directly or through other writes.
 
         `writes` lists the writes in order, each with the ids that it replaced directly.

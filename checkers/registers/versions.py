@@ -9,8 +9,6 @@ may have an integer in `meta["version"]`. For each key:
 - With `exact`, a read returns the version of a write, or the version that the key had before the test.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 from typing import Any, NamedTuple

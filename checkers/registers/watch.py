@@ -11,8 +11,6 @@ deliver compacted changes, but a history in which compaction hides nearly all wr
 These are the guarantees of etcd's watches: ordered, unique, reliable, atomic, resumable and bookmarkable.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable, Iterator

@@ -16,8 +16,6 @@ Sources: Biswas and Enea, "On the Complexity of Checking Transactional Consisten
 "AWDIT: An Optimal Weak Database Isolation Tester" (PLDI 2025).
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from contextvars import copy_context
 from typing import Any, NamedTuple, cast

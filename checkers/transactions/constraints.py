@@ -13,8 +13,6 @@ and each chain, the last transaction of this chain that came before it. This is 
 `precedence.py` contains the loops, which are compiled for large histories.
 """
 
-from __future__ import annotations
-
 from copy import copy
 from itertools import pairwise
 from typing import Any, Literal, NamedTuple

@@ -7,8 +7,6 @@ two of them are in a row, else G-nonadjacent. Snapshot isolation forbids all kin
 To find cycles without two `rw` edges in a row, the search remembers whether it entered a transaction by an `rw` edge.
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping

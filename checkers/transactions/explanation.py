@@ -1,7 +1,5 @@
 """Explains anomalies of transactions in plain sentences."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any
 

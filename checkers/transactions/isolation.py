@@ -54,7 +54,7 @@ class Transactions(Checker):
             return usual
         try:
             return self._judge_history(history, guarantee)
-        except (OverBudget, TooLarge, MemoryError):
+        except OverBudget, TooLarge, MemoryError:
             if usual.valid is Valid.UNKNOWN:
                 raise
             return usual

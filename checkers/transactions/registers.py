@@ -4,8 +4,6 @@ A list shows the order of its appends, but a register shows only its last write.
 the earlier writes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple, cast

@@ -4,8 +4,6 @@ In a small history, these are all transactions. In a large history, compiled ker
 history violates, and select a few transactions that prove it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 

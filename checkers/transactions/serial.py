@@ -5,8 +5,6 @@ the one that must finish first. If the database is correct, this usually gives a
 the search gets stuck, it undoes its last choices. It gives up early, so a failed search proves nothing.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

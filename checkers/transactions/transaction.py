@@ -1,7 +1,5 @@
 """Reads the transactions of a history. Each is a list of reads, appends and writes."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection
 from typing import Any, Literal, cast

@@ -76,7 +76,7 @@ class Examination:
             return msgspec.structs.replace(examined, edges=tuple(relations(self._source, ops, missed=missed)))
         except TooLargeToCut as problem:
             return _unproven(anomaly, str(problem))
-        except (MemoryError, OverBudget, TooLarge):
+        except MemoryError, OverBudget, TooLarge:
             raise
         except Exception as problem:
             # This is a bug in the code that makes witnesses smaller. The anomaly itself is still proven.

@@ -5,8 +5,6 @@ also keeps operations outside the witness that could justify the results in the 
 B and B replaced C, then A replaces C directly when B is left out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Any, cast

@@ -3,8 +3,6 @@
 GitHub and GitLab show the same pages without Sphinx.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import re

@@ -3,8 +3,6 @@
 Each phase gets a share of the remaining time, so the time that one phase does not use goes to the later ones.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The loop of a campaign. Each phase gives tasks to the executor, and appends their answers to the log."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 import time

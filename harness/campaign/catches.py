@@ -1,7 +1,5 @@
 """Says what the self-test (self_test.py) has caught, and why it has missed the rest. These are pure functions of the log."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple, get_args
 

@@ -6,8 +6,6 @@ is reverted. The bisection itself assumes that a commit is good after a few pass
 but the final proof does not rely on it.
 """
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress

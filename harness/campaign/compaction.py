@@ -7,8 +7,6 @@ A job stays as it is if it is of the last campaign, if its folder still exists, 
 example of an entry, if it was retried, or if it was the first to show something: a log line, a function, a fault or an option.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import cast

@@ -1,7 +1,5 @@
 """Reads campaign files: which configurations to run with which seeds, and for how long."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Keeps the folder of a running campaign within its disk budget. retention.py chooses what goes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 

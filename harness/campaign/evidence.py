@@ -3,8 +3,6 @@
 With these copies, a campaign can repeat an open failure although all run folders were lost.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

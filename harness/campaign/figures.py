@@ -1,7 +1,5 @@
 """Sums up what the jobs of a campaign have measured, and names the measures that later campaigns are compared by."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from math import ceil

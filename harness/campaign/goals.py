@@ -6,8 +6,6 @@ probably misses the database. It names the rest as left out. The planner repeats
 faults stay in between.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple

@@ -10,8 +10,6 @@ So a change to the docs makes no new build. A new release or a pulled image does
 a campaign then cannot be resumed, and must prove its open failures fixed.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import defaultdict

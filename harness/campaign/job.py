@@ -1,7 +1,5 @@
 """A job is one run of a campaign. A worker makes the run, and describes it as an `Outcome`."""
 
-from __future__ import annotations
-
 import shutil
 import time
 from collections import Counter

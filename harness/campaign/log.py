@@ -3,8 +3,6 @@
 A campaign only appends records, so the log survives `kill -9`. At its end, it compacts the log in one transaction.
 """
 
-from __future__ import annotations
-
 import fcntl
 import glob
 import os

@@ -3,8 +3,6 @@
 The notes are a small file next to the campaign file, so that they can be committed with it.
 """
 
-from __future__ import annotations
-
 from datetime import date, datetime
 from pathlib import Path
 from typing import Any, Literal

@@ -8,8 +8,6 @@ Both builds are measured anew in each campaign. Attempts of earlier nights may c
 and a failure that has become rare for that reason would look fixed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Lists the parts of a build, each with the hash of its bytes: the test's code, and the files or images of the nodes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Decides which job runs next, and with which settings. It learns from the outcomes of the jobs so far."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress

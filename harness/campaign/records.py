@@ -1,7 +1,5 @@
 """What a campaign appends to its log. All else is computed from these records, and from the user's notes."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Literal
 

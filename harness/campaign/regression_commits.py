@@ -6,8 +6,6 @@ The bisection only asks whether a commit's values are nearer to the good or to t
 only if further jobs are clearly worse on it than on its parent.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing

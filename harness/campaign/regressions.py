@@ -16,8 +16,6 @@ Following it
     It has recovered when the figure is near the baseline again, and chance does not explain the fall.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 The user's repository and sunder's own differ only in the fields of `Repository`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -11,8 +11,6 @@ Runs go in the order of their `Worth`, and then the oldest first. These never go
 A campaign measures and deletes only its own runs and pages. Only `prune` looks at the whole folder.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, suppress

@@ -1,7 +1,5 @@
 """Lists and measures what sunder has written below `runs`, and tells it from the user's own files. Follows no links."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable

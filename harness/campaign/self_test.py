@@ -4,8 +4,6 @@ The `Outcome` of such a job never reaches the log or the planner. `SelfTest.keep
 only this file and catches.py read. So it cannot become an entry, a figure or a verdict.
 """
 
-from __future__ import annotations
-
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable

@@ -4,8 +4,6 @@ The tests are one-sided t-tests of logarithms, because a slowdown multiplies a t
 is added first, so that zero has a logarithm, and all values far below the offset count as alike.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from math import copysign, log, prod, sqrt
 from statistics import NormalDist, fmean, variance

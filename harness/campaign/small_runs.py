@@ -3,8 +3,6 @@
 A small run has only the faults, settings and operations that the failure needs. Its folder is inside that of its job.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

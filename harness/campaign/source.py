@@ -4,8 +4,6 @@ The source has all files that git does not ignore, committed or not, apart from 
 output of the build command. hashes.py uses it to recognise a build whose bytes differ each time.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import time

@@ -1,7 +1,5 @@
 """Makes command-line options from the declared settings of a run."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any

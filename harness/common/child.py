@@ -8,13 +8,11 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Mapping
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 import msgspec
 
 from sunder.harness.common import masking, processes, progress
-
-_Request = TypeVar("_Request")
 
 STEP_CHARACTERS, PROGRESS_BYTES = 200, 1_024
 
@@ -87,7 +85,7 @@ class Child:
         self._progress.close()
 
 
-def serve_parent(kind: type[_Request], prepare: Callable[[], Callable[[_Request], Any]]) -> None:
+def serve_parent[Request](kind: type[Request], prepare: Callable[[], Callable[[Request], Any]]) -> None:
     """Answers the parent's requests until the parent closes the connection or exits. Call this in the child process.
 
     `prepare` is called once. It returns the function that answers each request. Anything that the child prints goes to

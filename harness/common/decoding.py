@@ -2,13 +2,11 @@
 
 import re
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
-
-_Struct = TypeVar("_Struct", bound=msgspec.Struct)
 
 _TYPES = {
     "int": "a whole number",
@@ -21,7 +19,7 @@ _TYPES = {
 }
 
 
-def decode(content: Mapping[str, Any], kind: type[_Struct], source: str) -> _Struct:
+def decode[Struct: msgspec.Struct](content: Mapping[str, Any], kind: type[Struct], source: str) -> Struct:
     """Makes a struct from the content of a file.
 
     `source` is the file's name in error messages. Raises UsageError for an unknown key or a value of the wrong type.

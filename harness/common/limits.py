@@ -4,8 +4,6 @@ Each call gets a daemon thread. If a call never returns, only its own thread wai
 `asyncio.to_thread` and `ThreadPoolExecutor` are not used, because their threads would keep the process alive.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal
@@ -16,17 +14,15 @@ from contextlib import suppress
 from contextvars import copy_context
 from pathlib import Path
 from threading import Thread
-from typing import Any, TypeVar
+from typing import Any
 
 from sunder.harness.common import processes
-
-T = TypeVar("T")
 
 DOWNLOAD_S = 1800.0
 """The maximum time for a download by another program, such as pip or Maven."""
 
 
-def start_thread(function: Callable[..., T], *arguments: Any) -> Future[T]:
+def start_thread[T](function: Callable[..., T], *arguments: Any) -> Future[T]:
     """Calls a function in a new thread, and returns a future for its result. The thread has a copy of the context."""
     done, context = Future[T](), copy_context()
     done.set_running_or_notify_cancel()  # from now on, the future cannot be cancelled
@@ -43,12 +39,12 @@ def start_thread(function: Callable[..., T], *arguments: Any) -> Future[T]:
     return done
 
 
-def call_with_limit(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
+def call_with_limit[T](limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
     """Calls a function in a new thread and returns its result. Raises TimeoutError if it takes longer than `limit_s`."""
     return start_thread(function, *arguments).result(limit_s)
 
 
-async def in_thread(limit_s: float | None, function: Callable[..., T], *arguments: Any) -> T:
+async def in_thread[T](limit_s: float | None, function: Callable[..., T], *arguments: Any) -> T:
     """Does the same as `call_with_limit`, without blocking the event loop. If `limit_s` is None, there is no time limit."""
     async with asyncio.timeout(limit_s):
         return await asyncio.wrap_future(start_thread(function, *arguments))

@@ -17,15 +17,13 @@ A random word in the user's files is a *suspect*: it is masked under any name. B
 spared if the run needs it, as a name, an option or an operation's value. So no replay ever asks for a suspect.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path, PurePath
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from zlib import crc32
 
 from sunder.harness.common import secret_files, secret_names, secret_texts
@@ -53,7 +51,6 @@ _ELLIPSIS = r"(?:\.\.\.|…)".encode()
 _INVOCATION = re.compile(rb'(?m)^\{"process":\d+,"type":"invoke".*')
 _CONTROLS = {"\n": "n", "\r": "r", "\t": "t"}
 
-Text = TypeVar("Text", str, bytes)
 
 _known: dict[str, _Secret] = {}
 """By their values, the longest first, because one may contain another."""
@@ -185,7 +182,7 @@ def list_secrets_in(content: bytes) -> list[tuple[str, str]]:
     return [(name, each.value) for each in found for name in each.names]
 
 
-def mask(text: Text) -> Text:
+def mask[Text: (str, bytes)](text: Text) -> Text:
     """Returns the text with MASK in the place of each secret. JSON, HTML and commands stay valid."""
     if not _known:
         return text

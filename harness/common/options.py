@@ -1,7 +1,5 @@
 """Turns the declared settings into options, which have a name and can read and write values as text."""
 
-from __future__ import annotations
-
 import dataclasses
 import math
 import re
@@ -10,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from functools import cache
 from types import NoneType, UnionType
-from typing import Any, Literal, TypeVar, cast, get_args, get_origin
+from typing import Any, Literal, cast, get_args, get_origin
 
 import msgspec
 
@@ -18,8 +16,6 @@ from sunder.harness.common import secret_names
 from sunder.harness.common.dates import Date, read_date
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.history.durations import duration_seconds
-
-T = TypeVar("T")
 
 SET = "--set"
 
@@ -142,13 +138,13 @@ def format_value(value: Any) -> str:
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
-def declare(default: T, description: str, metavar: str = "", **details: Any) -> T:
+def declare[T](default: T, description: str, metavar: str = "", **details: Any) -> T:
     """Declares a built-in setting as the field of a dataclass. `details` are fields of `Option`."""
     declared = Option(description=description, default=default, metavar=metavar, **details)
     return dataclasses.field(default=default, metadata={Option: declared})
 
 
-def declare_rare(default: T, description: str, metavar: str = "", **details: Any) -> T:
+def declare_rare[T](default: T, description: str, metavar: str = "", **details: Any) -> T:
     """Declares a setting that few users need."""
     return declare(default, description, metavar, has_flag=False, **details)
 
@@ -169,7 +165,7 @@ def options_of(data: type[Any]) -> tuple[Option, ...]:
     return tuple(complete(f.metadata[Option], f.name, hints[f.name]) for f in dataclasses.fields(data))
 
 
-def as_struct(data: type[T]) -> type[T]:
+def as_struct[T](data: type[T]) -> type[T]:
     """Returns a frozen struct with the fields of a dataclass."""
     fields = [(name, hint, getattr(data, name)) for name, hint in _list_types(data).items()]
     return cast("type[T]", msgspec.defstruct(data.__name__, fields, frozen=True, kw_only=True))
@@ -183,7 +179,7 @@ def _list_types(data: type[Any]) -> dict[str, Any]:
     }
 
 
-def struct_of(data: type[T], chosen: Mapping[str, Any]) -> T:
+def struct_of[T](data: type[T], chosen: Mapping[str, Any]) -> T:
     """Returns an instance of a dataclass that has the chosen values of its options, which are given by key."""
     return data(**{o.field: chosen[o.key] for o in options_of(data) if o.key in chosen})
 
@@ -328,7 +324,7 @@ def _megabytes(value: Any) -> int:
 def _number(value: Any) -> float:
     try:
         number = math.nan if isinstance(value, bool) else float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         number = math.nan
     if not math.isfinite(number):
         raise ValueError("write a number")

@@ -4,8 +4,6 @@ Code that takes long opens a `line`, and names its step. A run adds its round to
 depends on the process: to the screen, to a row of the board that `heartbeat` draws, or from a worker to its parent.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

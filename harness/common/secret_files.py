@@ -102,7 +102,7 @@ def _convert_yaml(node: Any) -> object:
     return [*map(_convert_yaml, node.value)] if node.id == "sequence" else node.value
 
 
-def _convert_xml(element: "Element") -> object:
+def _convert_xml(element: Element) -> object:
     text = (element.text or "").strip()
     if not (len(element) or element.attrib):
         return text

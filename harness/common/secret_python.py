@@ -35,7 +35,7 @@ def read_python(code: str) -> Iterator[Named]:
         yield from () if node in docstrings else _read_expression(node, literals)
 
 
-def _read_expression(node: ast.AST, literals: "_Literals") -> Iterator[Named]:
+def _read_expression(node: ast.AST, literals: _Literals) -> Iterator[Named]:
     """Yields the values whose names are other literals, or are part of the same literal."""
     match node:
         case ast.Call(func=function, args=items):

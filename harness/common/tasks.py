@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 WARN_S = 30.0
 
@@ -15,17 +15,15 @@ class Named(Protocol):
     name: str
 
 
-T = TypeVar("T")
-N = TypeVar("N", bound=Named)
-
-
-async def from_each(nodes: Iterable[N], ask: Callable[[N], Coroutine[Any, Any, T]]) -> dict[str, T]:
+async def from_each[N: Named, T](
+    nodes: Iterable[N], ask: Callable[[N], Coroutine[Any, Any, T]]
+) -> dict[str, T]:
     """Asks all nodes concurrently. Returns their answers by the names of the nodes."""
     asked = {node.name: ask(node) for node in nodes}
     return dict(zip(asked, await concurrently(asked.values()), strict=True))
 
 
-async def concurrently(coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
+async def concurrently[T](coroutines: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
     """Runs all coroutines concurrently and returns their results. If one fails, cancels the others and raises the error."""
     tasks = [asyncio.ensure_future(each) for each in coroutines]
     try:

@@ -19,7 +19,7 @@ def json(value: Any, limit: int = 240) -> str:
     """
     try:
         written = msgspec.json.encode(value, enc_hook=repr).decode()
-    except (TypeError, ValueError, msgspec.MsgspecError, RecursionError):
+    except TypeError, ValueError, msgspec.MsgspecError, RecursionError:
         # Histories of other tools may hold values that JSON does not allow, such as dictionaries with lists as keys.
         written = repr(value)
     return cut(written, limit)

@@ -1,7 +1,5 @@
 """Makes a workload from a user's model. Clients call the methods of the user's `sunder.Client` at random."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

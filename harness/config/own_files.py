@@ -1,7 +1,5 @@
 """Finds the user's files that a client needs besides its modules, such as a program that it copies to the nodes."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """The databases and the worlds by name. A plugin can add more of both."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from importlib import import_module
 from itertools import chain
@@ -130,7 +128,7 @@ def options_of_system(system: str) -> Mapping[str, Option] | None:
     """
     try:
         return list_options(DATABASES[system])
-    except (KeyError, MissingDriver):
+    except KeyError, MissingDriver:
         return None
 
 

@@ -4,8 +4,6 @@ A run may need a second cluster: for the trial of large values, or for a control
 it is invalid, its history and its result are those of the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import replace
@@ -141,7 +139,7 @@ def _start_without_crash(control: Test) -> Result | None:
     display.detail(lambda: "starting the cluster without the crash")
     try:
         started = _run_aside(control)
-    except (UsageError, MachineProblem, NoProgress):
+    except UsageError, MachineProblem, NoProgress:
         return None
     return None if started.recorded.errors else started
 

@@ -4,8 +4,6 @@ In some runs, clients regularly move to a new *generation* of keys. The old keys
 again, so a later read shows whether their last writes were lost.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import deque

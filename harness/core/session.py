@@ -1,7 +1,5 @@
 """One run of a test: opens its history, runs its rounds, and keeps what was recorded even if they fail."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress

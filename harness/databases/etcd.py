@@ -399,7 +399,7 @@ class Watch:
                 found = []
                 try:
                     self.read_results(found, asks_progress)
-                except (OSError, sunder.Definite):
+                except OSError, sunder.Definite:
                     if found:
                         yield found
                     raise

@@ -1,7 +1,5 @@
 """txdb as a database under test: the small transactional database in `store/txdb/`, which runs in the simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, ClassVar, Literal

@@ -1,7 +1,5 @@
 """Traces a response back through the nodes that forwarded it, to the node that produced it."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import NamedTuple
 

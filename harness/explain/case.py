@@ -1,7 +1,5 @@
 """What is known about one anomaly before it is explained, and the form of an explanation's result."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Finds the process that has crashed or raised an alarm, and what the last fault did to the files that it has read."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 

@@ -1,7 +1,5 @@
 """The explanation of an anomaly on one page. `sunder explain` prints it as text or as JSON, and the report draws it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The life of a key as data, which `sunder explain` prints and the report draws."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterator
 from typing import Literal
 

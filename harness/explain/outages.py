@@ -1,7 +1,5 @@
 """Finds the node that is silent during an outage, and the errors that repeat."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Builds the story: a timeline of the few events that matter around the decisive one."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import chain, groupby, islice
 from typing import Literal, get_args

@@ -4,8 +4,6 @@ An event is given as its index in the capture. This module knows no protocol, so
 that appears as readable text.
 """
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_left, bisect_right
 from collections import Counter

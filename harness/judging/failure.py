@@ -1,7 +1,5 @@
 """The identity of a failure. Campaigns, replays, shrinking, `sunder fixed` and the search for a commit all compare it."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Sequence
 from enum import Enum, auto

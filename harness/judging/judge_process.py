@@ -111,7 +111,7 @@ class JudgeProcess:
     def _receive(self) -> object:
         try:
             message = self._pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise JudgeFailed(self._crash or DIED) from None
         if isinstance(message, _Crash):
             self._crash = message.text  # remember it, because the first task to get it may never be awaited

@@ -1,7 +1,5 @@
 """`sunder.Result`: what a run, a replay and a check return. Campaigns and the command line use it too."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any

@@ -17,8 +17,6 @@ A checker may call a window unknown only because no operation succeeded in it. T
 doubt, the window is judged again together with a valid one, as it would be in the whole history.
 """
 
-from __future__ import annotations
-
 from array import array
 from bisect import bisect_left
 from collections import Counter

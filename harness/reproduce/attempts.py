@@ -1,7 +1,5 @@
 """Repeats a failure on one build of a database, and says how each attempt has ended."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Generator, Iterator, Mapping, Sequence
 from contextlib import closing
 from functools import lru_cache

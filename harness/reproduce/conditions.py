@@ -1,7 +1,5 @@
 """The conditions of a run: its kinds of faults, and its settings. Those that a failure needs tell one bug from another."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 import msgspec

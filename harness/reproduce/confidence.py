@@ -1,7 +1,5 @@
 """Estimates how often a failure appears, and how certain it is that one build shows it less often than another."""
 
-from __future__ import annotations
-
 from math import ceil, comb, log
 
 import msgspec

@@ -4,8 +4,6 @@ A task says what to do, and a `Build` says which code does it. A worker keeps it
 If the process dies or hangs, only its task is affected.
 """
 
-from __future__ import annotations
-
 from sunder.harness.common import startup
 
 # A worker may run another commit of sunder, so all commits must start it by the name of this module.

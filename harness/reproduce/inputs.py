@@ -4,8 +4,6 @@ There are two steps, and each returns a finished value. `read` parses the files,
 `plan_replay` adds the user's choices, and returns a `Replay`: what to run now, and in which world.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping
 from functools import cached_property

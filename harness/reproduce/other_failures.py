@@ -3,8 +3,6 @@
 They are saved in a folder within the original run, where a campaign finds them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

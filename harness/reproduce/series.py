@@ -7,8 +7,6 @@ holds for variations (variations.py).
 `sunder fixed`, the search for a commit, the check of a pull request and emitted tests all use a `Series`.
 """
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from collections.abc import Callable, Collection, Generator, Sequence

@@ -1,7 +1,5 @@
 """Describes the environment of a run, such as the versions and the machine."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

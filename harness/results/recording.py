@@ -1,7 +1,5 @@
 """Makes the folder of a run, `runs/<name>/<UTC time>-<seed>/`, and writes its files."""
 
-from __future__ import annotations
-
 import contextlib
 import html
 import os

@@ -5,8 +5,6 @@ minus the sender's clock at its departure. The two clocks differ by an unknown a
 can be compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any

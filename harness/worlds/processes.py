@@ -3,8 +3,6 @@
 Each world implements `Controlled`, which starts a node's process, sends it signals and returns its state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Recognises the format of a file from another tool, and reads the history in it."""
 
-from __future__ import annotations
-
 import codecs
 import contextlib
 import re

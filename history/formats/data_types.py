@@ -1,7 +1,5 @@
 """The kinds of objects that other tools test, such as registers and queues, with their operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

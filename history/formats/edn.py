@@ -242,7 +242,7 @@ def _word(text: str, at: int, word: str) -> Any:
             return Fraction(int(ratio[1]), int(ratio[2]))
         if radix := _RADIX.fullmatch(word):
             return int(radix[1] + (radix[2] or radix[4]), 16 if radix[2] else int(radix[3]))
-    except (ValueError, ZeroDivisionError):
+    except ValueError, ZeroDivisionError:
         pass
     wrong(text, at, f"{word[:40]} is not a number")
 
@@ -279,7 +279,7 @@ def read_values(texts: Sequence[str]) -> list[Any] | None:
         parts[1::2] = map(tokens.__getitem__, parts[1::2])
         items = ",".join("".join(parts).replace(",", " ").split()).replace("[,", "[").replace(",]", "]")
         values = json.loads(f"[{items}]", parse_float=tokens.atoms.__getitem__, object_hook=_restore_brackets)
-    except (Malformed, ValueError, KeyError):
+    except Malformed, ValueError, KeyError:
         return None
     return values if len(values) == len(texts) else None
 

@@ -71,7 +71,7 @@ class Events:
         self.time += time
         self.clients += range(first, len(self))
 
-    def pick(self, rows: Sequence[int]) -> "Events":
+    def pick(self, rows: Sequence[int]) -> Events:
         """Returns a copy with the events at these positions, in this order. Both share `dropped`."""
         found = Events(lambda row: self.line(rows[row]))
         found.timed, found.dropped = self.timed, self.dropped
@@ -108,7 +108,7 @@ def chronological(events: Events) -> Events:
     returns them unchanged."""
     if events.time == sorted(events.time):
         return events
-    jump = max(map(sub, accumulate(events.time, max), events.time))
+    jump = max(map(sub, accumulate(events.time, max), events.time, strict=False))
     if jump <= SHUFFLED * (max(events.time) - min(events.time)):
         return events
     calls: list[list[int]] = []

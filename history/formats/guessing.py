@@ -1,7 +1,5 @@
 """Guesses from the operations what kind of object another tool tested, such as a register or a queue."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, cast
 

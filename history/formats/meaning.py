@@ -1,7 +1,5 @@
 """Translates the events from another tool's file into a history: renames operations, and adds the guarantee to the header."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, cast
 

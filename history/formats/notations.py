@@ -1,7 +1,5 @@
 """Converts the unusual notations of some tools to the usual one, so that other readers need to support only one notation."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Annotated, Any, cast
@@ -478,7 +476,7 @@ def _log(events: Events) -> Events:
                 parts = _parts(process, asked.get(process, steps), steps if kind == "ok" else [])
                 request = asked.get(process) or steps
                 fits = kind != "ok" or [*map(_identify, request)] == [*map(_identify, steps)]
-            except (AttributeError, IndexError, TypeError):
+            except AttributeError, IndexError, TypeError:
                 what = "this is not a list of steps such as [:send key value] and [:poll]"
                 raise Malformed(f"line {events.line(row)}: {what}; use an intact copy") from None
         for who, name, shown, key in parts:

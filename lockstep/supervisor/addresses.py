@@ -4,8 +4,6 @@ A machine has only IPv4 addresses, as a container usually does. A socket of IPv6
 peers as `::ffff:10.0.0.1`.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

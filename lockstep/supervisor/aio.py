@@ -3,8 +3,6 @@
 A request reads or writes at once, through the same model as any other call. Its sync goes on in the background.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

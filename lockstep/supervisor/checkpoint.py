@@ -3,8 +3,6 @@
 Addresses are not randomized, so a new process of the same command can take over the memory of an earlier one.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

@@ -3,8 +3,6 @@
 The kernel gets only the commands that are listed here. Any other might show the host, or wait unseen, so it is a gap.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Reads, writes and syncs regular files. In a run with disk faults, these calls pass the journal of the disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Writes core dumps, in the format of Linux. All threads stand still anyway, so the run does not notice."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import shutil

@@ -6,8 +6,6 @@ serve nobody, whereas an idle one waits for input. Any other loop is not judged 
 for a good reason. Time passes in it, so clients notice the outage.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable, Generator, Sequence
 from typing import NamedTuple

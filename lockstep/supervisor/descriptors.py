@@ -4,8 +4,6 @@ Most descriptors are the kernel's own. The supervisor keeps a copy of each, to s
 the thread waits in the scheduler. The kernel gets the call only when it can answer at once.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

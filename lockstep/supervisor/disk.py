@@ -3,8 +3,6 @@
 The journal and the faults are those of machine/disk, which real nodes use too.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Generator, Iterable
 from contextlib import chdir, contextmanager, nullcontext

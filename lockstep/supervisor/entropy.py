@@ -3,8 +3,6 @@
 The supervisor finds them in each file of code, and replaces one byte in memory with `hlt` (see processor.py).
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import re

@@ -4,8 +4,6 @@ The requests, and the names of the failpoints, are the same as on real nodes (ma
 messages and unsynced data, so it has three more. And it can let a file operation fail.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Generator

@@ -3,8 +3,6 @@
 While a thread waits, the supervisor holds its end of the pipe. So the other side finds it there, as in Linux.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import ExitStack, suppress

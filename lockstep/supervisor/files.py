@@ -3,8 +3,6 @@
 The supervisor notes what a node reads and changes. contents.py has the calls that read and write.
 """
 
-from __future__ import annotations
-
 import errno
 import mmap
 import os

@@ -1,7 +1,5 @@
 """Futexes, on which all locks and condition variables are built. The oldest waiter is woken first."""
 
-from __future__ import annotations
-
 import errno
 import operator
 import os

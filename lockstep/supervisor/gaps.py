@@ -4,8 +4,6 @@ Many programs try a feature, and go on without it. So a gap explains only the fa
 it, and only until some process of the same program has survived it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 

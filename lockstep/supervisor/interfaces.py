@@ -4,8 +4,6 @@ The real answers differ between kernels, in their devices and even in the number
 netdevice(7).
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

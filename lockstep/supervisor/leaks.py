@@ -4,8 +4,6 @@ When a program that was built with AddressSanitizer exits, it starts a child tha
 have only one tracer, which is the supervisor. So the supervisor answers in place of the kernel. Any other use is a gap.
 """
 
-from __future__ import annotations
-
 import errno
 
 from sunder.lockstep.supervisor.gaps import Missing

@@ -6,8 +6,6 @@ Folders behave as in ext4. The position of an entry is a hash of its name, and t
 the order looks random, but an entry keeps its place while others come and go.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

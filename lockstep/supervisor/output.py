@@ -1,7 +1,5 @@
 """Collects what nodes print, and what they write to log files, with the exact time of each line."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

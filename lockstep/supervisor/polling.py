@@ -1,7 +1,5 @@
 """The system calls that wait for several file descriptors: `poll`, `select` and `epoll_wait`."""
 
-from __future__ import annotations
-
 import errno
 import struct
 from collections.abc import Generator, Sequence

@@ -1,7 +1,5 @@
 """Follows processes and threads from their creation to their end."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

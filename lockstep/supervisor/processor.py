@@ -1,7 +1,5 @@
 """The invented processor. The instructions `cpuid`, `rdtsc` and `rdrand` trap, and the supervisor answers them."""
 
-from __future__ import annotations
-
 import ctypes
 import re
 import signal

@@ -1,7 +1,5 @@
 """The invented /proc. The real one would show the host's load, memory and times, which differ in each run."""
 
-from __future__ import annotations
-
 import errno
 import os
 import re

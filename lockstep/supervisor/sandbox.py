@@ -4,8 +4,6 @@ A node has its own files, process ids and host name. Its real network has no int
 host's files through overlays, so all its changes stay in memory, and vanish with the supervisor.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

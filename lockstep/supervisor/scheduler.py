@@ -11,8 +11,6 @@ The scheduler is *steady*: work that changes no decision, such as a log line, mo
 * Timeouts end at ticks (clock.py), so a small delay does not last.
 """
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Callable, Generator, Sequence

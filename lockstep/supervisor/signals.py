@@ -4,8 +4,6 @@ The kernel keeps the pending signals and runs their handlers. The supervisor onl
 take one. It also models SIGSTOP, because a stopped process is simply one that gets no turns.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """The system calls of TCP and UDP sockets. Unix sockets stay the kernel's own."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

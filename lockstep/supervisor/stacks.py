@@ -1,7 +1,5 @@
 """Reads the stack of a stopped thread, and names its functions. It needs symbols, but no debug information."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator

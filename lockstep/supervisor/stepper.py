@@ -4,8 +4,6 @@ A *step* is a stop that may concern another thread. Quiet calls and log lines ar
 Every stop passes this file and `Tracee.resume`, so the usual path calls few functions.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

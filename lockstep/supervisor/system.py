@@ -4,8 +4,6 @@ A user namespace without root has only one real user. So the supervisor remember
 and they decide nothing about files.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, RUSAGE_THREAD

@@ -4,8 +4,6 @@ Each socket of a program is really a Unix socket whose other end the supervisor 
 program sends, and writes it to the peer's socket when its time has come. The timeouts are the defaults of Linux.
 """
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

@@ -1,7 +1,5 @@
 """The system calls that read a clock or sleep."""
 
-from __future__ import annotations
-
 import errno
 
 from sunder.lockstep.supervisor import go

@@ -1,7 +1,5 @@
 """Alarms, POSIX timers and timer files."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import struct

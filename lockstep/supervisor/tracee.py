@@ -1,7 +1,5 @@
 """One thread under ptrace: its registers, its memory, and how to let it run until its next stop."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

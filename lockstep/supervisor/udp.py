@@ -1,7 +1,5 @@
 """UDP: each datagram is delayed, and a fault may drop, duplicate or reorder it."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

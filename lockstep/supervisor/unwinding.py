@@ -4,8 +4,6 @@ Libraries such as libc have no frame pointers, and a search of the stack would a
 Only the usual rules are known, which are based on `rsp` and `rbp`. See section 6.4 of the DWARF standard.
 """
 
-from __future__ import annotations
-
 import struct
 from bisect import bisect_right
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ The kernel makes them again and again until they succeed (`Signals.attempt`). So
 knows of no stopped process. The supervisor adds deadlocks and stops.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

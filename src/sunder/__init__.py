@@ -15,8 +15,6 @@
 Wrong arguments raise `sunder.UsageError`, whose message says what to do.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module

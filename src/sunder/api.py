@@ -1,7 +1,5 @@
 """The functions behind `sunder.run`, `sunder.replay` and `sunder.check`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast

@@ -3,8 +3,6 @@
 pytest loads this module at each start, so it imports the rest of sunder only when a test needs it.
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 import shlex

@@ -12,14 +12,12 @@ from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from pkgutil import iter_modules, resolve_name
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 SHIPPED = "sunder.harness.plugins"
 
 
-class Registry(UserDict[str, T]):
+class Registry[T](UserDict[str, T]):
     """The things of one kind by name. An entry is the thing, or its place as in `package.module:Class`."""
 
     def __init__(self, kind: str, own: Mapping[str, T | str] = {}) -> None:

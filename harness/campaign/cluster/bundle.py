@@ -1,7 +1,5 @@
 """Packs the files of one build for other machines."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tarfile

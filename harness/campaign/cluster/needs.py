@@ -1,7 +1,5 @@
 """Finds out what another machine needs for a task, and whether it has that. These tasks run in a process with the build."""
 
-from __future__ import annotations
-
 import ast
 import os
 import re

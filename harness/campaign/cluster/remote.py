@@ -1,7 +1,5 @@
 """The part that runs on a Dask worker: keeps its copies of bundles, and runs tasks in them."""
 
-from __future__ import annotations
-
 import asyncio
 import io
 import os

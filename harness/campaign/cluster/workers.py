@@ -1,7 +1,5 @@
 """Offers the threads of a Dask cluster to the executor, and sends each of its workers what a task needs."""
 
-from __future__ import annotations
-
 import logging
 import re
 import threading

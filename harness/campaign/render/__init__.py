@@ -3,8 +3,6 @@
 They do not affect the verdict, so if the disk is full, sunder only prints a note.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Describes a campaign for other programs: JSON for webhooks and scripts, and metrics for Prometheus."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ verdict is `unknown`.
 The names of the test cases contain no seeds, so that other tools can follow each case over many campaigns.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from xml.etree import ElementTree

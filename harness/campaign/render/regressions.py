@@ -1,7 +1,5 @@
 """Puts a regression into words, for the terminal, the page and all summaries."""
 
-from __future__ import annotations
-
 import shlex
 
 from sunder.harness.campaign.figures import find_measure

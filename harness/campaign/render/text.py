@@ -1,7 +1,5 @@
 """Says in a few sentences how a campaign went, for people, chat services and CI."""
 
-from __future__ import annotations
-
 import html
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Posts the summary of a campaign to a URL. A failure of the webhook never changes the campaign's result."""
 
-from __future__ import annotations
-
 import urllib.parse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`sunder campaign`: runs all jobs of a campaign, and summarises them."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """`sunder exec`: run any command in lockstep, and repeat its failures."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """`sunder first-difference`: show where two runs of one seed begin to differ."""
 
-from __future__ import annotations
-
 import gzip
 import re
 from collections import deque

@@ -1,7 +1,5 @@
 """`sunder fixed`: compares how often two builds show a saved failure."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

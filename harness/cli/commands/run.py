@@ -1,7 +1,5 @@
 """`sunder run`: runs one test and prints its result."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the maintenance operations of a database in the background, and records how each of them ended."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

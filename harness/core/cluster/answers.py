@@ -1,7 +1,5 @@
 """Checks the values that methods of a `sunder.Client` return, before the history records them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Annotated, Any, cast
@@ -67,7 +65,7 @@ def check_answer(
         try:
             values = msgspec.convert(plain(answer.values), _VALUES)
             return msgspec.structs.replace(answer, values=values)
-        except (msgspec.ValidationError, RecursionError):
+        except msgspec.ValidationError, RecursionError:
             raise _wrong_type(
                 method, arguments, answer, "siblings with a list of whole numbers or texts"
             ) from None
@@ -89,7 +87,7 @@ def check_answer(
         msgspec.json.encode(data)
         if method == "txn":
             _check_steps(arguments[0], answer, content.type)
-    except (msgspec.ValidationError, TypeError):
+    except msgspec.ValidationError, TypeError:
         raise _wrong_type(method, arguments, answer, description) from None
     return answer
 
@@ -139,7 +137,7 @@ def repeats_steps(asked: Sequence[Sequence[Any]], done: Any) -> bool:
     try:
         pairs = zip(asked, done, strict=True)
         return all(a[0] == f and a[1] == key and (f == "r" or a[2] == value) for a, (f, key, value) in pairs)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
 
 

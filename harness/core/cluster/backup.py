@@ -4,8 +4,6 @@ Data that was acknowledged before the backup must survive this. A canary proves 
 written before the backup, changed after it, and must have its first value again at the end of the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing, suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The workload says with which operations (workloads/canaries.py). These are not i
 workload never see their keys.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import count

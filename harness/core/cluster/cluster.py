@@ -1,7 +1,5 @@
 """The running nodes of a database, the connections to them, and the calls of the user's hooks."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import time

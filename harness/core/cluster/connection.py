@@ -1,7 +1,5 @@
 """Calls the methods of a `sunder.Client` for a workload: connects, limits the time, and checks the answers."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import logging

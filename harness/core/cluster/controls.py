@@ -5,8 +5,6 @@ If a control cannot be carried out, for example because the client cannot use ne
 not stop the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress

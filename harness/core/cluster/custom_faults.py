@@ -1,7 +1,5 @@
 """Injects and heals a `sunder.Fault`, and proves both with its method `observe`."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Waits until the cluster of a database has formed, sets it up, and proves that its nodes share their data."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Finds out which node of a cluster leads."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import aclosing, suppress
 

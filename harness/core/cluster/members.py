@@ -1,7 +1,5 @@
 """Lets the nodes of a database leave its cluster, and join it again with an empty disk."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine

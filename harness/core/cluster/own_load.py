@@ -1,7 +1,5 @@
 """Reads what the attribute `load` of a client says about the order and the shares of operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import accumulate, islice
 from typing import Any, NamedTuple, cast

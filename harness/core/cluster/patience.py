@@ -6,8 +6,6 @@ it count the time already spent. They end when the database has had all the time
 step of the nemesis, each wait has its full limit again.
 """
 
-from __future__ import annotations
-
 from sunder.harness.core.spec.parts import Timing
 from sunder.harness.core.spec.running_world import RunningWorld
 from sunder.harness.core.spec.test import Test

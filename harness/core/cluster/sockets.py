@@ -5,8 +5,6 @@ nothing is reported about them. A client that answers from its own memory is not
 counts packets.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys

@@ -4,8 +4,6 @@ A client gets a new connection after each write without an answer. Its streams m
 connection of their own, and belong to the worker instead of its current process.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -182,7 +182,7 @@ def scan(
 
 
 def _scan(
-    log: "_Log", expected: Sequence[str], exits: Sequence[Exit], *, is_stderr: bool
+    log: _Log, expected: Sequence[str], exits: Sequence[Exit], *, is_stderr: bool
 ) -> tuple[list[Match], int]:
     last = [
         report
@@ -627,7 +627,7 @@ def _fields(line: str) -> dict[str, Any]:
     """Returns the fields of a line in JSON, or an empty dict."""
     try:
         fields = msgspec.json.decode(line[line.index('{"') :], type=dict[str, Any])
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     inner = fields.get("fields")  # Rust's `tracing` puts the message there
     return cast("dict[str, Any]", inner) | fields if isinstance(inner, dict) else fields

@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -11,8 +10,6 @@ from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, TICK_NS, Generator, any_of, as_long_as, wait_until
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
-
-T = TypeVar("T")
 
 GRACE_NS = 5 * SECOND
 """How long to wait for the last operations."""
@@ -68,7 +65,7 @@ class Clients:
         """Lets the clients work while `goes_on` returns true, but at most for `patience_ns`."""
         await self.work(wait_until(lambda _: not goes_on(), self._now_ns() + self.patience_ns))
 
-    async def work_during(self, other: Awaitable[T]) -> T:
+    async def work_during[T](self, other: Awaitable[T]) -> T:
         task = self._session.world.spawn(_wait(other), name="settle")
         try:
             await self.work(wait_until(lambda _: task.done()))
@@ -94,5 +91,5 @@ class Clients:
         await (self.run_only(lead) if rest else self.work(lead))
 
 
-async def _wait(checks: Awaitable[T]) -> T:
+async def _wait[T](checks: Awaitable[T]) -> T:
     return await checks

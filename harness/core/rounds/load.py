@@ -1,7 +1,7 @@
 """The first half of a round: clients send operations while the nemesis injects faults."""
 
 from collections.abc import Awaitable
-from typing import Any, TypeVar
+from typing import Any
 
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.dense import DenseRound
@@ -11,8 +11,6 @@ from sunder.harness.core.rounds.timetable import TimetableRound
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND
 from sunder.nemeses.fault import Settle
-
-T = TypeVar("T")
 
 
 def choose_round(session: Session) -> type[Round]:
@@ -67,7 +65,7 @@ class Load:
             return self.end_early(f"the last heal of round {round.number} did not complete")
         return must_settle and not self._interpreter.is_stopped
 
-    async def beside(self, checks: Awaitable[T]) -> T:
+    async def beside[T](self, checks: Awaitable[T]) -> T:
         """Awaits the checks after a round, and returns their result.
 
         In a soak, which is a very long run, the clients keep working meanwhile.

@@ -1,7 +1,5 @@
 """`sunder.Client`: how clients talk to a database, written with the database's ordinary Python driver."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 from collections.abc import Callable, Collection, Mapping, Sequence

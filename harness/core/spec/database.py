@@ -1,7 +1,5 @@
 """`sunder.Database`: how a database starts, and what it guarantees."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from copy import copy

@@ -1,7 +1,5 @@
 """What sunder derives from the class of a database: its options, its workloads, and the faults that it allows."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from inspect import getattr_static
 

@@ -1,7 +1,5 @@
 """The log lines that a user has declared: those that fail a test, and those that are known."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -1,7 +1,5 @@
 """`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/reference/faults.md)."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """What a database guarantees, in the form that checkers judge."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -159,7 +157,7 @@ def problem_of_exits(database: Database) -> str:
         checked = msgspec.convert(
             msgspec.to_builtins(Tolerance.of(database).expected_exits), tuple[ExpectedExit, ...]
         )
-    except (msgspec.ValidationError, TypeError):
+    except msgspec.ValidationError, TypeError:
         checked = None
     if checked != Tolerance.of(database).expected_exits:
         needs = "a fault, a text of at least 4 characters, and at most 120 `after_seconds`"

@@ -1,7 +1,5 @@
 """`sunder.Inspector`: looks inside the nodes of a database that can report its own state."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple

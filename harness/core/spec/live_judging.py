@@ -1,7 +1,5 @@
 """Decides whether a run is judged while it lasts. A second process then reads its growing history (judging/judge_process.py)."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """`sunder.maintenance`: administrative operations that run under load, such as a compaction (docs/guides/maintenance.md)."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, Literal

@@ -1,10 +1,8 @@
 """The optional parts of a `sunder.Database`, such as its timing or its backups. Most databases need few of them."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Mapping
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from sunder.checkers.guarantees import ExpectedExit
 from sunder.harness.common.errors import UsageError, refuse_unknown
@@ -14,8 +12,6 @@ from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.nemeses.fault import Evidence
 from sunder.nemeses.membership import RingFault
-
-P = TypeVar("P", bound="Part")
 
 PARTS = "_sunder_parts"
 """The attribute in which each database keeps its own copies of its parts, by their topics."""
@@ -63,7 +59,7 @@ class Part:
         return found
 
 
-def _overlay(older: P, newer: P) -> P:
+def _overlay[P: Part](older: P, newer: P) -> P:
     """Returns a part with the values and methods that `newer` names. It has the others from `older`."""
     old, new = type(older), type(newer)
     kind = (

@@ -124,7 +124,7 @@ class Budget:
         """Nodes whose disks may have damage that no read has found yet."""
 
     @classmethod
-    def of(cls, test: Test) -> "Budget":
+    def of(cls, test: Test) -> Budget:
         return cls(
             None if test.unrestricted or test.creeping_rot else Replication.of(test.database).copies_min - 1
         )

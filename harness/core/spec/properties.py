@@ -1,7 +1,5 @@
 """`sunder.always` and `sunder.sometimes`: properties of the database that users define (docs/guides/properties.md)."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, cast

@@ -1,10 +1,8 @@
 """What a `World` opens for one run: time, connections, faults, and the control of each node."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
-from typing import Any, Literal, NamedTuple, Protocol, TypeVar
+from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
@@ -21,7 +19,6 @@ from sunder.nemeses.membership import RingFault
 
 FIXED_ADDRESSES = "only nodes that sunder starts in containers or in lockstep can get new addresses"
 
-T = TypeVar("T")
 
 Use = Literal["load", "checks", "hooks"]
 """What a client is for: the workload, sunder's own operations on the workload's keys, or the user's own code."""
@@ -54,7 +51,7 @@ class RunningWorld(Protocol):
 
     def sleep(self, delay_ns: int) -> Awaitable[None]: ...
 
-    async def call_blocking(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def call_blocking[T](self, function: Callable[..., T], *arguments: Any) -> T:
         """Calls a function that may wait or compute for long, without delaying the clients."""
         ...
 

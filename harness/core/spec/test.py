@@ -1,7 +1,5 @@
 """`sunder.Test`: everything that is decided before the first node starts."""
 
-from __future__ import annotations
-
 import math
 import secrets
 from collections.abc import Mapping, Sequence

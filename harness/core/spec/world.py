@@ -3,8 +3,6 @@
 A `World` is a plain description, such as `Docker(nodes=3)`. For each run, it opens a `RunningWorld` (running_world.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -162,7 +162,7 @@ class ChangeLogs(Source):
         newest = max(answers, key=lambda node: answers[node].report.ring)
         try:
             ranges = await self._rings.list_primaries(self._probes[newest], answers[newest].report.ring)
-        except (Refused, Silence):
+        except Refused, Silence:
             del answers[newest]  # its ring may have changed by the next attempt
             self.silent += (newest,)
             return
@@ -194,7 +194,7 @@ class ChangeLogs(Source):
             age_ns = asked_ns - self._seen_ns.get(node, self._healed_ns) + PROBE_TIMEOUT_NS
             try:
                 report = await self._probes[node].changes(Query(age_ns, keys[node], only_changes))
-            except (Refused, Silence):
+            except Refused, Silence:
                 return None
             return _Answer(asked_ns, self._now_ns(), report)
 

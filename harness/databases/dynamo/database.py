@@ -1,7 +1,5 @@
 """The built-in store as a database under test: the configuration of its nodes, and what it guarantees."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property

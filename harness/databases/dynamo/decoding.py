@@ -1,7 +1,5 @@
 """Says what a message of the built-in store, or a write to its log, contains."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -41,7 +39,7 @@ def decode(content: bytes) -> str | None:
             f"{name}={_write_field(name, value)}" for name, value in fields if value or name == "record"
         )
         return " ".join([type(message).__name__, *written])
-    except (ValueError, msgspec.DecodeError, RecursionError):
+    except ValueError, msgspec.DecodeError, RecursionError:
         return None
 
 

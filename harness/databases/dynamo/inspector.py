@@ -1,7 +1,5 @@
 """Looks inside the nodes of the built-in store: records their hints, digests and replicas, and says when they agree."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
@@ -102,7 +100,7 @@ class DynamoInspector(Inspector):
         for probe in self._aiming.values():
             try:
                 return await probe.primaries([*keys])
-            except (Refused, Silence):
+            except Refused, Silence:
                 continue
         return None
 
@@ -115,7 +113,7 @@ class DynamoInspector(Inspector):
         try:
             ranges = await next(iter(self._comparing.values())).ranges()
             digests = {node: await probe.digest() for node, probe in self._comparing.items()}
-        except (Refused, Silence):
+        except Refused, Silence:
             return None
         return _select_differing(ranges, digests)
 
@@ -214,7 +212,7 @@ class DynamoInspector(Inspector):
         """Returns the token ranges whose primary replicas have different digests. Returns None if a node does not answer."""
         try:
             ranges = self._ranges = await next(iter(self._probes.values())).ranges()
-        except (Refused, Silence):
+        except Refused, Silence:
             return None
         digests = {node: await self._ask(self._probes[node], "digest") for node in self._probes}
         if any(digest is None for digest in digests.values()):

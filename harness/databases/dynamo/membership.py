@@ -1,7 +1,5 @@
 """Changes the members of the built-in store, as an operator would."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 
@@ -124,7 +122,7 @@ class RingOperator:
         with closing(self._world.transport(node, client="operator")) as transport:
             try:
                 response = await transport.request(build_request(method, path, node, body), ASK_NS)
-            except (Refused, Silence):
+            except Refused, Silence:
                 return None
         status, _, content = split_response(response)
         return status, msgspec.json.decode(content)

@@ -1,7 +1,5 @@
 """Defines the options of the built-in store, and checks their values."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads the state of individual nodes of the built-in store."""
 
-from __future__ import annotations
-
 import asyncio
 from base64 import b64decode
 from dataclasses import dataclass, field

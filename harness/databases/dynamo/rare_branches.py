@@ -1,7 +1,5 @@
 """Changes constants of the store so that simulated runs reach rare branches (store/knobs.py)."""
 
-from __future__ import annotations
-
 import typing
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 If a node has written a file that sunder cannot read, the analysis assumes that the value may be in that file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import islice

@@ -1,7 +1,5 @@
 """Follows the value of an anomaly through any database, and returns the decisive event with the life of its key."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Chooses the versions of a key that lie around a failure, from the history alone."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import chain, islice
 from typing import Any

@@ -4,8 +4,6 @@ Each source of evidence says this in the same terms, as far as it can. A change 
 quorums. Writes to a disk and replica reads show only the values.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property

@@ -1,7 +1,5 @@
 """Finds the step that has destroyed a copy without leaving a wrong record: a removal, a dropped hint, or a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import islice
 

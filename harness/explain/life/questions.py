@@ -12,8 +12,6 @@ first_wrong.py answers the first question, and this file asks the others. A ques
 the moments that it needs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import chain

@@ -1,7 +1,5 @@
 """Finds an acknowledgement with too few copies."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from sunder.harness.common.wording import clock

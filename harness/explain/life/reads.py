@@ -1,7 +1,5 @@
 """Finds a read that has answered without a write whose copies existed, or before its repair was durable."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from sunder.harness.common.wording import clock, plain

@@ -4,8 +4,6 @@ A replica that has not yet heard of a write is behind, but not wrong. It is wron
 that it knows to be replaced, or drops one that nothing has replaced. A change log also shows wrong dots and clocks.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Explains how a node lost a change in a restart."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from sunder.checkers.dynamo.restarts import SYNC_NS

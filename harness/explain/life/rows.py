@@ -1,7 +1,5 @@
 """Chooses the moments in the life of a key that lie around its failure, and describes each in a row."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain, islice
 

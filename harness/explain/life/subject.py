@@ -1,7 +1,5 @@
 """Finds the key and the write that an anomaly is about. It reads only the operations of the witness."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain

@@ -7,8 +7,6 @@ The history stores arguments as JSON. `<ns>` stands for the namespace of a run o
     {"$earlier": "ETag", "back": 1}     the last but one value with this name in the answers of the prefix
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import tempfile

@@ -1,25 +1,21 @@
 """`sunder.botocore_operations`: makes the operations of a client from botocore's description of an AWS API."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from importlib import import_module
-from typing import Any, Literal, NotRequired, TypedDict, TypeVar, cast
+from typing import Any, Literal, NotRequired, TypedDict, cast
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.packages import make_install_command
 from sunder.workloads.marks import NAMESPACE, operation
-
-Kind = TypeVar("Kind", bound=type)
 
 SCALARS = {"boolean": bool, "integer": int, "long": int, "float": float, "double": float, "blob": bytes}
 READS = ("Get", "Head", "List", "Describe", "Query", "Scan")
 DEPTH_MAX = 4
 
 
-def botocore_operations(
+def botocore_operations[Kind: type](
     service: str,
     names: Iterable[str],
     *,

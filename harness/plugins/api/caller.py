@@ -1,7 +1,5 @@
 """Makes the calls of a case: at once through different nodes, or one after another through one."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress

@@ -391,7 +391,7 @@ def _contrast(leaf: Leaf) -> list[str]:
     """Returns both values as text. Long ones are cut around their first difference, but errors stay whole."""
     values = leaf.first, leaf.second
     texts = [_show(each, sys.maxsize) for each in values]
-    same = sum(takewhile(bool, map(eq, *texts)))
+    same = sum(takewhile(bool, map(eq, *texts, strict=False)))
     start = same - EXCERPT_MAX // 3 if same > EXCERPT_MAX // 2 and max(map(len, texts)) > EXCERPT_MAX else 0
     end = start + EXCERPT_MAX
     return [

@@ -1,7 +1,5 @@
 """`sunder diff`: says how the answers of a database differ from those of a reference."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from pathlib import Path

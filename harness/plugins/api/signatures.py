@@ -1,7 +1,5 @@
 """Reads the methods that a client has marked with `sunder.operation`, and builds the arguments of their calls."""
 
-from __future__ import annotations
-
 import inspect
 import re
 from collections.abc import Mapping

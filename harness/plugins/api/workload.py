@@ -3,8 +3,6 @@
 Judging a saved run loads this file too. So its methods import the parts that need a cluster only when they are called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Measures what clients saw during a fault. Every function reads a saved history of the workload `set`."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from itertools import pairwise
 from statistics import median_low

@@ -1,10 +1,7 @@
 """Finds the saved runs of the databases that `sunder compare` shows, and measures them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
@@ -21,8 +18,6 @@ from sunder.harness.plugins.compare.plan import Design
 from sunder.harness.results import run_folder
 from sunder.history import journal, shape
 from sunder.history.history import History, Malformed
-
-T = TypeVar("T")
 
 NO_REPLICAS = "an emulator has no replicas"
 
@@ -96,7 +91,7 @@ def row(design: Design, run: run_folder.SavedRun | str) -> Row:
         return Row(design=design, partition=run, death=run, clock=run)
     history = journal.read_journal(run_files.find_history(run.folder))
 
-    def measure_family(family: str, measurement: Callable[[History], T]) -> T | str:
+    def measure_family[T](family: str, measurement: Callable[[History], T]) -> T | str:
         if why := declaration.list_refused_faults(DATABASES[design.system]).get(family):
             return why if design.replicated else NO_REPLICAS
         try:

@@ -1,13 +1,11 @@
 """Writes the page of `sunder compare`: a picture, and a table with the usual claims next to the measurements."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from math import ceil
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from sunder.harness.judging.run_files import REPORT
 from sunder.harness.plugins.compare.measure import Death, Part, Partition, WrongClock
@@ -17,8 +15,6 @@ from sunder.harness.plugins.compare.plan import Design
 from sunder.harness.results.report.markup import Markup, el, join
 from sunder.harness.results.report.parts import command_box, document, titled_section
 from sunder.history.plural import count
-
-T = TypeVar("T")
 
 
 class Fact(NamedTuple):
@@ -109,7 +105,7 @@ def _name(row: Row) -> Markup:
 def _cells(row: Row, folder: Path) -> Iterator[Markup]:
     """Yields the cells of a row. A measurement links to the report of its run."""
 
-    def render_measurement(measured: T | str, facts: Callable[[T], Iterable[Fact]]) -> Markup:
+    def render_measurement[T](measured: T | str, facts: Callable[[T], Iterable[Fact]]) -> Markup:
         if isinstance(measured, str):
             return el("li", f"not measured: {measured}", class_="missing") if row.is_measured else join()
         return join(*map(render_fact, facts(measured)))

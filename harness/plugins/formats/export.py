@@ -4,8 +4,6 @@ Each event is a map on its own line. Registers have the operations read, write a
 read. If there are several keys, values have the form `[key value]` of jepsen.independent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import count
 from typing import Any, cast

@@ -83,7 +83,7 @@ def _read_action(row: PorcupineRow, number: int) -> _Action:
     """Raises Malformed if the operation has an unknown form."""
     try:
         return _key_value(row)
-    except (KeyError, IndexError, TypeError, AttributeError, ValueError):
+    except KeyError, IndexError, TypeError, AttributeError, ValueError:
         raise Malformed(
             f"operation {number}: its Input and Output belong to no known model; convert the file to Jepsen's events"
         ) from None

@@ -1,7 +1,5 @@
 """Talks to a Kubernetes cluster: finds pods, runs commands in them, and connects to their ports. All methods block."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import selectors

@@ -1,7 +1,5 @@
 """Faults that only Kubernetes has, such as a deleted pod, or a machine that is drained or cut off."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, ClassVar, cast
 
 from sunder.harness.core.spec.client import Node

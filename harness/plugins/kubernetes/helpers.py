@@ -4,8 +4,6 @@ These pods are privileged. Each belongs to a Job, which Kubernetes removes when 
 the harness dies, the pod ends all faults and then exits (nodes/agents/pods.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

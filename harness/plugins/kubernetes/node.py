@@ -1,7 +1,5 @@
 """A node in a pod. The pod keeps its name when it gets another process, another address or another machine."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

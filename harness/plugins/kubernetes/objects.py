@@ -4,8 +4,6 @@ All of them belong to a Job without pods. When this Job disappears, Kubernetes r
 disappears at the end of the run, or at its deadline, which the harness postpones regularly.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading
@@ -36,7 +34,7 @@ def read_manifest(path: str) -> list[dict[str, Any]]:
         try:
             found += document["items"] if document["kind"] == "List" else [document]
             assert all(each["apiVersion"] and each["kind"] and each["metadata"]["name"] for each in found)
-        except (AssertionError, KeyError, TypeError):
+        except AssertionError, KeyError, TypeError:
             raise UsageError(
                 f"{path} is not a manifest: each object needs `apiVersion`, `kind` and a name in `metadata`"
             ) from None

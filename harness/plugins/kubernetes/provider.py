@@ -1,7 +1,5 @@
 """Uses running pods as the nodes of a test, and ends all faults in them afterwards."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

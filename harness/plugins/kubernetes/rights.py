@@ -1,7 +1,5 @@
 """The rights that a test needs in a namespace of a Kubernetes cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from sunder.harness.plugins.kubernetes.objects import plural, read_manifest

@@ -1,7 +1,5 @@
 """`sunder.Kubernetes`: each node is a pod."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

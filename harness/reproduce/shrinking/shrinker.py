@@ -3,8 +3,6 @@
 The design is that of Hypothesis (MacIver and Donaldson 2020): one order of simplicity, one oracle, and a list of passes.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 from dataclasses import dataclass

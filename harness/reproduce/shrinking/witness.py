@@ -1,7 +1,5 @@
 """Locates the witness of an anomaly in the schedule of its run. The passes use this to guess which events matter."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import msgspec

@@ -1,7 +1,5 @@
 """HTML parts that the report and the web pages share: verdict icons, tables, and commands with a copy button."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import zlib

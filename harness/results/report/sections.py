@@ -1,7 +1,5 @@
 """The sections of the report that need no script: witnesses, faults, obligations, evidence and setup."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Draws an explanation as the section "Why" of a report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from sunder.harness.common.wording import clock, cut, join_items

@@ -1,7 +1,5 @@
 """`sunder.ClientProgram`: turns what a program says about itself into a client class, so that the core sees no difference."""
 
-from __future__ import annotations
-
 import inspect
 import keyword
 import os

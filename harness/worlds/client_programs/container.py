@@ -4,8 +4,6 @@ The image needs no shell. The container's first process is a client that never g
 `docker exec`. A helper container sends the signals of faults.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Starts client programs on the machine of the controller."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shlex

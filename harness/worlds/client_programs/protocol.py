@@ -1,10 +1,8 @@
 """The messages between sunder and a client program (docs/reference/client-protocol.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import IO, Any, Literal, TypeVar
+from typing import IO, Any, Literal
 
 import msgspec
 
@@ -14,8 +12,6 @@ from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.worlds.nodes.client_processes import Process
 from sunder.history.errors import ClassifiedError, DatabaseErrorClass
 from sunder.workloads.connection import Compacted, Definite, Position, Siblings
-
-T = TypeVar("T")
 
 LOG = "clients.log"
 """The file in the run folder with the standard error of all client programs."""
@@ -112,7 +108,7 @@ class ClientError(ClassifiedError):
     """The program does not know whether the operation has happened."""
 
 
-def decode(line: bytes, kind: type[T], wanted: str) -> T:
+def decode[T](line: bytes, kind: type[T], wanted: str) -> T:
     """Reads a line of a program. Raises UsageError if it is not what `wanted` describes."""
     try:
         return msgspec.json.decode(line, type=kind)

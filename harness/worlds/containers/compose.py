@@ -1,7 +1,5 @@
 """Lets Docker Compose read a compose file and build its images. `compose_run.py` starts the project."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ The copy has its own names, networks and volumes, publishes no ports, and gets c
 So a run disturbs neither other runs nor the user's own project. Compose interprets everything else.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import tarfile

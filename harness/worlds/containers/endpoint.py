@@ -45,7 +45,7 @@ def find_endpoint() -> Endpoint:
 def _read_current_context(config: Path) -> str:
     try:
         return json.loads((config / "config.json").read_bytes()).get("currentContext") or "default"
-    except (OSError, ValueError, AttributeError):  # `docker` only warns about a damaged file
+    except OSError, ValueError, AttributeError:  # `docker` only warns about a damaged file
         return "default"
 
 

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import IO, Any, TypeVar, cast
+from typing import IO, Any, cast
 
 import docker
 import docker.errors
@@ -22,8 +22,6 @@ from sunder.harness.worlds.containers.endpoint import find_endpoint
 from sunder.harness.worlds.containers.relay import open_relay
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 from sunder.history.cluster_state import OUT_OF_MEMORY
-
-T = TypeVar("T")
 
 Engine = Any
 """Stands for `docker.DockerClient`, because the SDK has no type annotations."""
@@ -81,7 +79,7 @@ def limited_answers() -> Generator[None]:
         ) from None
 
 
-def call(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
+def call[T](limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
     """Calls a function that uses the engine. Raises DockerProblem if there is no result within `limit_s`.
 
     The time limits of the SDK are not enough, because it turns them off when it reads the output of a command.
@@ -90,7 +88,7 @@ def call(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
         return limits.call_with_limit(limit_s, function, *arguments)
 
 
-async def call_async(limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
+async def call_async[T](limit_s: float, function: Callable[..., T], *arguments: Any) -> T:
     """Does the same as `call`, without blocking the event loop."""
     with limited_answers():
         return await limits.in_thread(limit_s, function, *arguments)
@@ -150,7 +148,7 @@ def open_engine(answer_s: float = ANSWER_S) -> Generator[Engine]:
         yield client
 
 
-async def ask_engine(question: Callable[[Any], T], limit_s: float = ANSWER_S) -> T:
+async def ask_engine[T](question: Callable[[Any], T], limit_s: float = ANSWER_S) -> T:
     """Calls a function with the SDK's low-level client, in a thread. Raises DockerProblem after the time limit."""
 
     def ask() -> T:

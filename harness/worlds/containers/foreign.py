@@ -1,7 +1,5 @@
 """Runs nodes in images that sunder did not build: in new containers of one image, or in containers that already run."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import time

@@ -4,8 +4,6 @@ The Docker engine starts, pauses and kills the container. A helper container inj
 enters the node's network namespace.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import glob

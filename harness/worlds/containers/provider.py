@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from ipaddress import IPv4Network
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import docker.errors
 import docker.types
@@ -44,8 +44,6 @@ from sunder.harness.worlds.nodes.node import NotReady
 from sunder.harness.worlds.nodes.program import LOG, Program
 from sunder.harness.worlds.nodes.provider import Provider, choose_address
 from sunder.harness.worlds.nodes.shell_node import ShellNode
-
-T = TypeVar("T")
 
 LOGGER = logging.getLogger(__name__)
 
@@ -195,7 +193,7 @@ class Containers(Provider):
         scratch.remove_orphans()
         self._is_clean = False
 
-    async def _create(self, create: Callable[..., T], *args: Any) -> T:
+    async def _create[T](self, create: Callable[..., T], *args: Any) -> T:
         """Runs a blocking function in a thread. The function continues even if this task is cancelled."""
         return await self._change(call_async(BUILD_S, create, *args))
 

@@ -4,8 +4,6 @@ A compose file does not say this. So services with similar names form groups, we
 and the clients' port shows which group serves them. If these signs are not clear, the user must name the roles.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping, Sequence

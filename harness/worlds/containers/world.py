@@ -1,7 +1,5 @@
 """`sunder.Docker`: each node is a container on this machine."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

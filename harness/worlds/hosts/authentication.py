@@ -80,7 +80,7 @@ def _load_key(file: Path, password: str | None) -> tuple[str, Any]:
             if not password:
                 return f"{file} needs a passphrase", None
             return str(file), _ssh.PKey.from_path(file, password.encode())
-    except (OSError, ValueError, UnsupportedAlgorithm, _ssh.SSHException, _ssh.UnknownKeyType):
+    except OSError, ValueError, UnsupportedAlgorithm, _ssh.SSHException, _ssh.UnknownKeyType:
         return f"{file} is no private key that sunder can read, or its passphrase is wrong", None
 
 

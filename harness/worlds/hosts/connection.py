@@ -1,7 +1,5 @@
 """Connects to hosts over SSH, and explains why a connection fails. All methods block."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -43,7 +43,7 @@ class HostKeys:
         self._all = [*lines, *portless]
 
     @classmethod
-    def read(cls, host: Host) -> "HostKeys":
+    def read(cls, host: Host) -> HostKeys:
         plain = host.login.host_key_alias or host.address
         if host.port == 22 or host.login.host_key_alias:
             return cls(host, plain, [*_find(host, plain)], [])
@@ -143,7 +143,7 @@ def load_certificate(line: str) -> serialization.SSHCertificate | None:
         if not isinstance(certificate, serialization.SSHCertificate):
             return None
         certificate.verify_cert_signature()
-    except (ValueError, UnsupportedAlgorithm, InvalidSignature):
+    except ValueError, UnsupportedAlgorithm, InvalidSignature:
         return None
     return certificate
 

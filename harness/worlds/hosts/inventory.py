@@ -184,7 +184,7 @@ def _check_address(host: Host) -> None:
         return  # only the proxy knows what the address means
     try:
         found = socket.getaddrinfo(host.address, host.port, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise _no_such_host(host.address) from None
     # Another port may be forwarded to a virtual machine. `inspect_host` finds out where it leads.
     if host.port == 22 and any(has_address(str(place[0])) for *_, place in found):

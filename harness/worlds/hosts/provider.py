@@ -1,7 +1,5 @@
 """Reserves the hosts for one run, and frees them at the end. Finds out which faults work on them."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import platform

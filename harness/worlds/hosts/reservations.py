@@ -1,7 +1,5 @@
 """Examines hosts, reserves them for a run, and frees them again."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex
@@ -189,6 +187,6 @@ async def _agent(shell: HostShell, *words: str) -> dict[str, Any]:
     reply = await shell.run(command, limit_s, Path(agent.__file__).read_bytes())
     try:
         return json.loads(reply.output.strip().splitlines()[-1])
-    except (ValueError, IndexError):
+    except ValueError, IndexError:
         reason = reply.output.strip()[-300:] or reply.status
         raise NodeProblem(f"{shell.host.called}: `host.py {words[0]}` failed: {reason}") from None

@@ -1,14 +1,11 @@
 """Keeps a bash shell open on a host, and renews the lease of the host."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import shlex
 import socket
 from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import wait
-from typing import TypeVar
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
@@ -17,8 +14,6 @@ from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.agents.host import LEASE, MARK
 from sunder.harness.worlds.nodes.lease import Lease, Tunnel
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
-
-T = TypeVar("T")
 
 WORK_S = 300.0
 """The maximum time for one piece of work on all hosts."""
@@ -86,7 +81,7 @@ class HostShell(Remote):
         await super()._open()
         try:
             await self._ask("true")
-        except (OSError, EOFError):
+        except OSError, EOFError:
             raise Unreachable(
                 f"{self.host.called}: {self.host.user} needs a password for sudo. Add `{self.host.user} ALL=(ALL) NOPASSWD: ALL` "
                 "to the host's sudoers (visudo), or log in as root."
@@ -131,7 +126,7 @@ class HostTunnel(Tunnel):
         self._connection.close()  # `_pass_on` may have opened another connection during `close`
 
 
-def on_each(hosts: Collection[Host], work: Callable[[HostShell], Awaitable[T]]) -> list[T | NodeProblem]:
+def on_each[T](hosts: Collection[Host], work: Callable[[HostShell], Awaitable[T]]) -> list[T | NodeProblem]:
     """Runs `work` on all hosts at the same time, and waits for it. Returns a result or an error for each host."""
 
     async def open_and_work(host: Host) -> T:

@@ -1,7 +1,5 @@
 """`sunder.Ssh`: each node is one of the user's hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Finds out whether lockstep works on this machine, and says how to get what it lacks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from sunder.harness.common import scratch

@@ -1,7 +1,5 @@
 """Sums up the files and variables that a run has read. Its seed gives the same run only while they stay the same."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Runs a test in lockstep: plans the nodes, starts the supervisor with the controller, and takes what that has recorded."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Lets the controller import the user's classes that a test has, also those that no plugin defines."""
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from collections.abc import Iterator

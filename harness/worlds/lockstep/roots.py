@@ -1,7 +1,5 @@
 """Finds the files of the nodes: on this machine, in Debian packages, or in images. layers.py keeps what it unpacks."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Reads from an image and a compose file how a node starts."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from signal import Signals

@@ -1,7 +1,5 @@
 """Runs one command on a single node, as the user's shell would, once for each seed. There is no controller."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource

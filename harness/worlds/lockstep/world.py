@@ -1,7 +1,5 @@
 """`sunder.Lockstep`: the nodes and the clients run one thread at a time, in simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path

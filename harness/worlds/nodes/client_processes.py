@@ -7,8 +7,6 @@ A run has at most one launcher. All operations on the workload's keys use its pr
 So writers and readers share any state that the client's code chooses when it is loaded, such as a prefix for its keys.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

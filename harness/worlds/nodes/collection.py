@@ -3,8 +3,6 @@
 Many programs write their coverage or their profile only when they exit normally.
 """
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Sequence
 from contextlib import suppress
@@ -80,7 +78,9 @@ def unpack(archive: IO[bytes], above: PurePosixPath, pattern: PurePosixPath, fol
     with tarfile.open(fileobj=archive) as tar:
         for member in tar:
             parts = (above / member.name).parts
-            matches = len(parts) >= len(pattern.parts) and all(map(fnmatchcase, parts, pattern.parts))
+            matches = len(parts) >= len(pattern.parts) and all(
+                map(fnmatchcase, parts, pattern.parts, strict=False)
+            )
             if matches and ".." not in parts and member.isfile() and (content := tar.extractfile(member)):
                 if (size := size + member.size) > BYTES_MAX:
                     raise OSError(f"the files have more than {BYTES_MAX >> 30} GiB")

@@ -7,8 +7,6 @@ At high rates, a call between processes for each request would cost too much. So
 of the workload by themselves (pool/pool.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dis
@@ -150,7 +148,7 @@ class _Copy(Process):
         self.send((method, arguments, keywords, attributes))
         try:
             answer = self._pipe.recv()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             raise self.explain_end() from None
         if isinstance(answer, Definite | Indefinite | Misclassified):
             raise answer

@@ -4,8 +4,6 @@ It writes a known line, the control, to the standard error of the server, to the
 the assertion files. The run's normal log readers must then find that line, even if it passes through pipes and loggers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import glob
 from collections import Counter

@@ -314,4 +314,4 @@ def _cut_last_line(content: bytes) -> bytes:
 
 def _count_common(first: list[str], second: list[str]) -> int:
     """Returns how many lines are equal at the start of both."""
-    return sum(takewhile(bool, map(eq, first, second)))
+    return sum(takewhile(bool, map(eq, first, second, strict=False)))

@@ -4,8 +4,6 @@ Many databases send their clients the host names of the other members, and certi
 module patches Python's resolver, so it does not help drivers that resolve names in C.
 """
 
-from __future__ import annotations
-
 import socket
 import warnings
 from collections.abc import Generator, Mapping, Sequence

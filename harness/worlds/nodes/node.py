@@ -1,7 +1,5 @@
 """A node with real processes: the methods that each world must implement, and the shared rules for starts and exits."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

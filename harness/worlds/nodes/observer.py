@@ -4,8 +4,6 @@ Each node sends packet trains to the other nodes (nodes/agents/traffic.py). Each
 because a partition may cut only one direction.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

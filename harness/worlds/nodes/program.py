@@ -1,7 +1,5 @@
 """Describes the program that runs on a node: its command, files, environment and readiness check."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Turns the class of a database into the program of each node: its command, files, environment and releases."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
@@ -9,7 +7,7 @@ from copy import copy
 from dataclasses import dataclass, replace
 from itertools import filterfalse
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import find_copy
@@ -37,7 +35,6 @@ from sunder.harness.worlds.nodes.transport import answers_http
 if TYPE_CHECKING:
     from sunder.harness.worlds.nodes.world import RealWorld
 
-_Answer = TypeVar("_Answer")
 
 RELEASES = f"{HOME}/releases"
 """The folder on every node that contains copies of the user's unpacked releases. Each copy has a number as its name."""
@@ -175,9 +172,9 @@ class Programs:
                 files[path] = content.encode() if isinstance(content, str) else content
         return files, trees
 
-    def _call(
-        self, method: Callable[[Node, Sequence[Node]], _Answer], own: Node, nodes: Sequence[Node]
-    ) -> _Answer:
+    def _call[Answer](
+        self, method: Callable[[Node, Sequence[Node]], Answer], own: Node, nodes: Sequence[Node]
+    ) -> Answer:
         """Calls a method that describes a node. If it fails, raises UsageError, because users write these methods."""
         try:
             return method(own, nodes)

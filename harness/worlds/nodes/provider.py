@@ -1,7 +1,5 @@
 """Defines `Provider`, which supplies the machines for nodes: new containers, existing hosts, or pods."""
 
-from __future__ import annotations
-
 import asyncio
 import gzip
 import io
@@ -13,13 +11,11 @@ from collections.abc import Container, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from ipaddress import IPv4Network
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from sunder.harness.core.spec.running_world import FIXED_ADDRESSES, Support, Unsupported
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import Program
-
-T = TypeVar("T")
 
 _STAMP = re.compile(rb"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)\.(\d{1,9})(Z|[+-]\d\d:\d\d) ?")
 
@@ -142,7 +138,7 @@ class Provider:
         """Waits until all changes to machines are complete. Call this before `release`."""
         await asyncio.gather(*self._changes, return_exceptions=True)
 
-    async def _change(self, change: Coroutine[Any, Any, T]) -> T:
+    async def _change[T](self, change: Coroutine[Any, Any, T]) -> T:
         """Runs a change to a machine, such as creating a container, and waits for it.
 
         If this task is cancelled, the change still continues. `settle` waits for such changes.

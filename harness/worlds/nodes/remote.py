@@ -63,7 +63,7 @@ class Remote:
             other._disconnect()
             other.close()
 
-    def duplicate(self) -> "Remote":
+    def duplicate(self) -> Remote:
         """Returns another shell on the same machine. It is not open yet."""
         other = copy.copy(self)
         Remote.__init__(other, self.called)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -56,8 +56,6 @@ from sunder.machine.disk.requests import DiskRequest
 from sunder.nemeses.client import ClientFault
 from sunder.nemeses.fault import SUPPORT_FAMILIES, Action, Evidence
 from sunder.nemeses.process import NewAddress
-
-T = TypeVar("T")
 
 SCRAPE_NS = 1_000_000_000
 
@@ -123,10 +121,10 @@ class NodesWorld:
     def sleep(self, delay_ns: int) -> Awaitable[None]:
         return asyncio.sleep(delay_ns / 1e9)
 
-    async def call_blocking(self, function: Callable[..., T], *arguments: Any) -> T:
+    async def call_blocking[T](self, function: Callable[..., T], *arguments: Any) -> T:
         return await limits.in_thread(None, function, *arguments)
 
-    def spawn(self, coroutine: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
+    def spawn[T](self, coroutine: Coroutine[Any, Any, T], *, name: str) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(coroutine, name=name)
         self._tasks.add(task)  # keep a reference, because the event loop has only a weak one
         task.add_done_callback(self._tasks.discard)
@@ -322,7 +320,7 @@ class NodesWorld:
         finally:
             self.provider.release()
 
-    def run(self, main: Coroutine[Any, Any, T]) -> T:
+    def run[T](self, main: Coroutine[Any, Any, T]) -> T:
         """Runs `main` on a new event loop. Always calls `stop` at the end.
 
         Raises KeyboardInterrupt after Ctrl-C, SIGTERM or SIGHUP.
@@ -335,7 +333,7 @@ class NodesWorld:
                 # `stop` frees the machines, but a second Ctrl-C may have interrupted it. So free them again.
                 self._release()
 
-    async def _run_and_stop(self, main: Coroutine[Any, Any, T]) -> T:
+    async def _run_and_stop[T](self, main: Coroutine[Any, Any, T]) -> T:
         try:
             return await main
         finally:
@@ -386,7 +384,7 @@ class NodesWorld:
         with closing(NodeTransport(lambda: self._nodes[node].endpoint)) as transport:
             try:
                 response = await transport.request(request, SCRAPE_NS)
-            except (Refused, Silence):
+            except Refused, Silence:
                 return None
         return read_page(response)
 

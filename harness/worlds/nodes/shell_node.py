@@ -1,7 +1,5 @@
 """A node whose processes, files and logs sunder reaches through a root shell."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

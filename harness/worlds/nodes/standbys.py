@@ -27,7 +27,7 @@ class Traffic(NamedTuple):
     received: int
     """The number of connections that others have opened."""
 
-    def shows_life(self, earlier: "Traffic") -> bool:
+    def shows_life(self, earlier: Traffic) -> bool:
         return (
             self.is_reading
             or self.sent > earlier.sent

@@ -3,8 +3,6 @@
 The node waits in the background, because only a later heal may bring these services back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping

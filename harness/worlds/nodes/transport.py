@@ -3,8 +3,6 @@
 If a request fails, the transport says whether it was sent: a request that was sent may have taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The base of all worlds whose nodes are real processes. Such worlds differ only in where they find machines."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """Faults on simulated clients. These clients have no processes, so faults stop their connections."""
 
-from __future__ import annotations
-
 import asyncio
 
 from sunder.harness.core.spec.running_world import RunningWorld
@@ -84,7 +82,7 @@ class Connection:
         try:
             answer = await self._transport.request(payload, timeout_ns)
             await self._reaches(end_ns)
-        except (Refused, Silence):
+        except Refused, Silence:
             await self._runs()
             raise
         await self._runs()

@@ -8,8 +8,6 @@ write in the middle of a file is lost, that part reads as zeros. Some writes are
 sectors survive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from heapq import heappush
 

@@ -4,8 +4,6 @@ Unlike in asyncio, tasks cannot be cancelled. As in asyncio, `set_result` does n
 adds them to the loop's queue.
 """
 
-from __future__ import annotations
-
 from asyncio import InvalidStateError
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator
@@ -123,7 +121,7 @@ class _Task(msgspec.Struct, eq=False):
             awaited = self.send(None)
         except StopIteration:
             del self.tasks.living[self]
-        except (MemoryError, KeyboardInterrupt, SystemExit):
+        except MemoryError, KeyboardInterrupt, SystemExit:
             raise
         except BaseException as problem:
             del self.tasks.living[self]

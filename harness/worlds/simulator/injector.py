@@ -1,7 +1,5 @@
 """Injects faults into the simulated world, and checks whether each one had an effect."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass

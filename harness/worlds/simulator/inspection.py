@@ -1,7 +1,5 @@
 """Stops a simulated run at one moment, and hands over the stacks of a node. The run does not notice."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -181,7 +181,7 @@ class SimLoop(asyncio.BaseEventLoop):
                     self.now_ns = when_ns
                     fn(*args)
                     gate = None
-            except (_Stopped, NoProgress, MemoryError, KeyboardInterrupt, SystemExit):
+            except _Stopped, NoProgress, MemoryError, KeyboardInterrupt, SystemExit:
                 raise
             except BaseException as problem:
                 # An error in a node's callback belongs in the node's log. Any other error ends the run.

@@ -1,7 +1,5 @@
 """Runs node processes in simulated time. Implements store.runtime.Runtime, and the machines of the nodes."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial

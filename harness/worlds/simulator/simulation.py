@@ -161,7 +161,7 @@ class SimWorld:
         *,
         begin: Callable[[], Awaitable[None]] | None = None,
         around: Callable[[], AbstractContextManager[None]] = nullcontext,
-        watch: Callable[["SimWorld"], Watcher] = lambda world: Watcher(),
+        watch: Callable[[SimWorld], Watcher] = lambda world: Watcher(),
         clients: int = 0,
         captures: bool = False,
         jitter_ns: int = 0,

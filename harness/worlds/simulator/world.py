@@ -1,7 +1,5 @@
 """`sunder.Simulator`: all nodes run inside this process, with simulated time, network and disks."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ It is for a reader with one minute: the verdict with what has changed and what t
 then, folded away, what was tested. It has the styles and the bar chart of a run's report.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Links the reports of a campaign's runs back to its page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """The entries of a campaign: new, still open, not seen, and accepted. Each has its proof and its next command."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache

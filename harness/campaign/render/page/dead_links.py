@@ -4,8 +4,6 @@ The log forgets most jobs of earlier campaigns, so their pages cannot be rendere
 is safe because all text in it is escaped, so only sunder's own markup can match.
 """
 
-from __future__ import annotations
-
 import base64
 import html
 import os

@@ -1,7 +1,5 @@
 """The top of the page: the verdict, what has changed since the last campaign, and what to do."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

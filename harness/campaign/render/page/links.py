@@ -1,7 +1,5 @@
 """Names and links that several parts of the page use."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from urllib.parse import quote
 

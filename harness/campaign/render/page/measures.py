@@ -1,7 +1,5 @@
 """The large figures of each system, beside those of the last campaign."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from sunder.checkers.health.agreement import TimeOutcome

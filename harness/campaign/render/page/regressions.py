@@ -1,7 +1,5 @@
 """The regressions of a campaign: figures that have become worse. Each has its commit, its jobs and its commands."""
 
-from __future__ import annotations
-
 from hashlib import sha256
 
 from sunder.checkers.verdict import Valid

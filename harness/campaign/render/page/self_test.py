@@ -1,7 +1,5 @@
 """The self-test on the page: its sentence below the headline, and its jobs among the details."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 from sunder.harness.campaign.catches import Attempt, Score

@@ -1,7 +1,5 @@
 """The folded end of the page: what was tested and what was not, how the times are distributed, and all jobs."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The trend: a chart for the verdict and for each figure, in which each bar leads to the page of its campaign."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 

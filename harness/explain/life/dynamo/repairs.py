@@ -1,7 +1,5 @@
 """Finds the last attempts to bring a write to a replica that lacks it: hints, anti-entropy and read repair."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Draws the life of a key: the graph of its versions, and a lane for each replica."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from itertools import count as count_up
 from itertools import pairwise

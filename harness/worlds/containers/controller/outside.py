@@ -1,7 +1,5 @@
 """Starts the controller in a container with the engine's own network, and waits for its answer."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import socket

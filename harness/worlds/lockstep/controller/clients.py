@@ -1,7 +1,5 @@
 """Runs the client program of an image. Its processes share one machine, as they share one container elsewhere."""
 
-from __future__ import annotations
-
 import os
 import signal
 

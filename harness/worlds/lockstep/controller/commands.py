@@ -1,7 +1,5 @@
 """Runs commands on a node in lockstep."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

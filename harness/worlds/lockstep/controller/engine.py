@@ -1,7 +1,5 @@
 """Does for the service of a compose file what Docker's engine would do: restart it, and empty its folders in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

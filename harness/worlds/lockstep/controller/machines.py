@@ -1,7 +1,5 @@
 """Provides the machines of the nodes, by asking the supervisor to build them."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Injects faults by requests to the supervisor. The code that all worlds share verifies them."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping

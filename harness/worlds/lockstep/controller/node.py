@@ -1,7 +1,5 @@
 """A node in lockstep. It implements `RunningNode` with requests to the supervisor."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

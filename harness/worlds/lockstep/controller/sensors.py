@@ -1,7 +1,5 @@
 """Observes a node in lockstep. The supervisor knows its processes and sees each write, so nothing has to be searched."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from sunder.harness.core.spec.running_world import Output, Written

@@ -8,8 +8,6 @@ a node may get new IPv6 addresses at any time. Packets from clients are never bl
 database that they stop, which proves that the database had no other path.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable
 from typing import ClassVar, NamedTuple

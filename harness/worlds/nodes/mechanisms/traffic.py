@@ -8,8 +8,6 @@ so partitions also stop delayed packets. The rules match only the addresses of n
 affected.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping
 
