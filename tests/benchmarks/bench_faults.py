@@ -7,8 +7,6 @@ whole run, from the start of the containers until the verdict. The CPU time is t
 quiet. The goal is 60 faults a minute in containers, and 100 a CPU minute in lockstep.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -7,8 +7,6 @@ so there are no siblings. The output also contains the CPU time of a request, wh
 machine. The goals are 20,000 PUTs and 50,000 GETs per second on two ordinary cores, which also run this process.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

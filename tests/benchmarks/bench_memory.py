@@ -7,8 +7,6 @@ resident memory without the values. It includes the names of the keys, the index
 log remembers. The goals are 350 bytes for each key, and 60 bytes for a clock with three entries.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

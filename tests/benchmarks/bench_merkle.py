@@ -6,8 +6,6 @@ The messages are those of nodes in the simulator, so their size does not depend 
 is the shortest of several measurements.
 """
 
-from __future__ import annotations
-
 import http.client
 import sys
 import tempfile

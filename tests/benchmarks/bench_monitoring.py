@@ -6,8 +6,6 @@ The PUT is measured in the simulator with all three replicas. On real nodes, a P
 of the metrics is lower. Runs with and without metrics alternate, and the result is the median of all pairs.
 """
 
-from __future__ import annotations
-
 import statistics
 from time import monotonic_ns, perf_counter, process_time
 from timeit import repeat

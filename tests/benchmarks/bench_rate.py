@@ -6,8 +6,6 @@ Needs Docker. The bare loop runs in one process just before the clients start, a
 mix of calls. sunder's rate counts the whole time from then until the verdict and the report exist. The goal is 80 %.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 import tempfile

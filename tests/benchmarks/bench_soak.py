@@ -7,8 +7,6 @@ one write in the first minute, and at the end 1 % of the keys that retired in th
 Memory is the highest sum of the proportional set sizes of sunder and all its processes, including the report.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -8,8 +8,6 @@ EDN. Install adya with `cargo install adya --no-default-features`. In each round
 other. Prints the medians of CPU seconds, the peak memory, and the ratio within the rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

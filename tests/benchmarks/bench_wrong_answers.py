@@ -6,8 +6,6 @@ Each cell has the ratios of CPU time and of peak memory, from one run. A letter 
 v for valid, u for unknown, and x for none within 20 times the CPU time. Exits with 1 if a ratio is above 3.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -8,8 +8,6 @@ of all turns, followed by its range. Both revisions get the same requests and hi
 HTTP. So their code may be very different.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Random short histories for the checkers of causality and counters. Some contain anomalies."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from tiny_histories import KEYS, NODES, Tiny, Writer

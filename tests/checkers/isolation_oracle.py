@@ -1,7 +1,5 @@
 """Judges isolation levels of a few transactions by trying every order of their writes, or of the transactions themselves."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from itertools import chain, combinations, pairwise, permutations, product

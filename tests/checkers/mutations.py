@@ -4,8 +4,6 @@ Each mutation yields a changed history for every place where it is possible. The
 histories, but not how checkers work.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import pairwise
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Every function returns the right verdict, and all anomalies as (kind, key, subje
 with the checkers.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import msgspec

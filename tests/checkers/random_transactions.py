@@ -1,7 +1,5 @@
 """Small random histories of transactions on lists, about half of them wrong at some isolation level."""
 
-from __future__ import annotations
-
 from random import Random
 
 from sunder.checkers.transactions.transaction import Status, Step, Transaction

@@ -1,7 +1,5 @@
 """A run is valid only if operations succeed often enough during the faults, compared with the time before."""
 
-from __future__ import annotations
-
 from itertools import combinations
 from typing import Any
 

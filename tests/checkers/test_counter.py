@@ -1,7 +1,5 @@
 """Sums of counters: very large amounts, and large histories."""
 
-from __future__ import annotations
-
 import tracemalloc
 
 import pytest

@@ -1,7 +1,5 @@
 """Kernels find an anomaly even if it comes after thousands of correct operations on other keys."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """An invalid run of a user's database names the first damage, the node that differs, the fault, and the raw answer."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Extreme histories are judged correctly or as unknown, in limited time and without exceptions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

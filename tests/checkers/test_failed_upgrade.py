@@ -1,7 +1,5 @@
 """If a release does not start after an upgrade, the verdict names the upgrade and quotes the log."""
 
-from __future__ import annotations
-
 from sunder.checkers.running import run_checker
 from sunder.history.op import Header
 from sunder.history.text import parse

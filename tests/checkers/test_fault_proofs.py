@@ -1,7 +1,5 @@
 """A fault counts if it hit the database and lasted until its heal. A heal counts if it ended the fault."""
 
-from __future__ import annotations
-
 from typing import Any, get_args
 
 import msgspec

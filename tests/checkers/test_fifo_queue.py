@@ -1,7 +1,5 @@
 """For random operations on a queue, the checker gives the same result as a search through all orders."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import permutations
 from random import Random

@@ -4,8 +4,6 @@ Comments of the form `# name: JSON` contain parts of the header (`guarantees`, `
 verdict: `anomalies` as [kind, key, witness], some of the `evidence`, the `reason`, and `not_judged`.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

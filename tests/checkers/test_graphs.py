@@ -1,7 +1,5 @@
 """The relations in a history are offered as networkx graphs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import networkx

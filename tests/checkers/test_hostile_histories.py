@@ -1,7 +1,5 @@
 """Invalid files give a one-line message or verdicts, but never crash a checker."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from random import Random

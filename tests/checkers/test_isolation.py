@@ -1,7 +1,5 @@
 """For random histories of transactions, the checker gives the same result as a search through all orders."""
 
-from __future__ import annotations
-
 import json
 from collections import Counter
 from collections.abc import Callable

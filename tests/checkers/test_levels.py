@@ -1,7 +1,5 @@
 """Registers that guarantee less than linearizability: lost writes, session guarantees, causal and sequential consistency."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import permutations
 from random import Random

@@ -1,7 +1,5 @@
 """For random histories of a lock, the checker gives the same result as a search for a valid order."""
 
-from __future__ import annotations
-
 import random
 from itertools import combinations, pairwise, permutations
 from typing import Any

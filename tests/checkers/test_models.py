@@ -1,7 +1,5 @@
 """Users judge their own objects with a sequential model."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections import Counter

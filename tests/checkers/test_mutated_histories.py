@@ -1,7 +1,5 @@
 """The checkers find every anomaly that is put into a valid history. The valid histories come from the simulator."""
 
-from __future__ import annotations
-
 from functools import cache
 from random import Random
 from typing import Any

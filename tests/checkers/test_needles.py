@@ -1,7 +1,5 @@
 """A single anomaly is found among thousands of correct transactions. Without it, the history is valid."""
 
-from __future__ import annotations
-
 from functools import cache
 from pathlib import Path
 from random import Random

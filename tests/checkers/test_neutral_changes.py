@@ -1,7 +1,5 @@
 """The verdict stays the same if a history is changed in ways that do not matter."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from random import Random

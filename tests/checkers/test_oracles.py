@@ -1,7 +1,5 @@
 """Compares every checker with its simple definition, on thousands of small histories."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable

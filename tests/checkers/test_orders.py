@@ -1,7 +1,5 @@
 """Compares the checkers of objects and transactions with a search through all orders of small histories."""
 
-from __future__ import annotations
-
 import tracemalloc
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random

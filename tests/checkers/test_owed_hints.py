@@ -1,7 +1,5 @@
 """A value that a pending hint may still replace is not an anomaly."""
 
-from __future__ import annotations
-
 import pytest
 
 from sunder.checkers.running import check_all

@@ -1,7 +1,5 @@
 """For random transactions on registers, the checker gives the same result as a search through all orders."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import pairwise, permutations, product
 from typing import Any

@@ -1,7 +1,5 @@
 """What clients may expect after a backup of the database was restored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

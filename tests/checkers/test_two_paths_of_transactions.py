@@ -1,7 +1,5 @@
 """Kernels first remove most of the transactions from a history. The rest gets the same verdict as the whole history."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

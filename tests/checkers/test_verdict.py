@@ -1,7 +1,5 @@
 """The parts of a verdict that all checkers share."""
 
-from __future__ import annotations
-
 from sunder.checkers.collections.set_full import SetFull
 from sunder.checkers.verdict import ANOMALIES_MAX, Anomaly, Findings, conclude
 from sunder.harness.judging.result import Result

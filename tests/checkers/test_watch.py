@@ -1,7 +1,5 @@
 """For random histories of watches, the checker gives the same result as a search for a log that explains all answers."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import combinations, permutations, product
 from random import Random

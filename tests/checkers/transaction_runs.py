@@ -1,7 +1,5 @@
 """Histories of clients that run transactions on a correct database, with a few answers changed afterwards."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`.ci/run` and `.ci/night`, in a small repository with made-up tests."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Lists the tests that show the effect of each fault."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from typing import NamedTuple, get_args

@@ -1,7 +1,5 @@
 """Clock faults in every world, and their effect on the store."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """The state of nodes and links that `cluster_state` reports, in every world."""
 
-from __future__ import annotations
-
 import pytest
 from cluster import SECOND, Cluster
 from worlds import NODES, everywhere

@@ -1,7 +1,5 @@
 """Every fault has a test that shows its effect."""
 
-from __future__ import annotations
-
 import pytest
 from table import TESTED, scenes, tags
 from worlds import WORLDS

@@ -1,7 +1,5 @@
 """Disk faults in every world, and their effect on the store."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Impaired links in every world: the effect is limited to these links and ends with the repair."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

@@ -1,7 +1,5 @@
 """Partitions of every shape in every world, and their effect on the store."""
 
-from __future__ import annotations
-
 import pytest
 from cluster import SECOND, Cluster
 from worlds import NODES, everywhere

@@ -1,7 +1,5 @@
 """Process faults in every world: stops, kills, pauses and throttling."""
 
-from __future__ import annotations
-
 import pytest
 from cluster import SECOND, Cluster
 from worlds import NODES, everywhere

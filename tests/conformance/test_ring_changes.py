@@ -1,7 +1,5 @@
 """Membership changes in every world, while clients write."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from cluster import Cluster

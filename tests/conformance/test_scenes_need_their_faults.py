@@ -4,8 +4,6 @@ The tests run twice in the simulator. The first run records the evidence of all 
 and the world returns the recorded evidence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from importlib import import_module
 from itertools import product

@@ -1,7 +1,5 @@
 """Complete runs with a written schedule."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

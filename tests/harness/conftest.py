@@ -1,7 +1,5 @@
 """Fixtures for tests of commands. The tests run in an empty directory, without settings from the environment."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Helpers for tests with containers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Iterator

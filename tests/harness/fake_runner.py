@@ -1,7 +1,5 @@
 """A fake runner that needs no world. The seed decides what happens, so that tests can provoke every outcome."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

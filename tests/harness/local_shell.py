@@ -1,7 +1,5 @@
 """A node's shell that runs on this machine."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 

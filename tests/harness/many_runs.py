@@ -1,7 +1,5 @@
 """Creates run folders with real files, without running anything."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

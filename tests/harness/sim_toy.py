@@ -1,7 +1,5 @@
 """A replicated counter for tests of the simulator. It writes to every peer and syncs before it answers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any

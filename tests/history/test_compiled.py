@@ -1,7 +1,5 @@
 """Compiled code is cached in a writable folder, and reused."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

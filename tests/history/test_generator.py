@@ -1,7 +1,5 @@
 """Generators under a simulated clock, and properties that all of them have."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writing journals, and reading complete, incomplete and damaged ones."""
 
-from __future__ import annotations
-
 import errno
 import gzip
 import os

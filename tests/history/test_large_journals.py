@@ -1,7 +1,5 @@
 """Large and small journals give the same columns, events and errors."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

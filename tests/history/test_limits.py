@@ -1,7 +1,5 @@
 """Limits for files from other people: their size before and after unpacking."""
 
-from __future__ import annotations
-
 import gzip
 import resource
 from pathlib import Path

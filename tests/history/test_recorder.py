@@ -1,7 +1,5 @@
 """Tests the recorder, which numbers all events, adds their times, and checks completions."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

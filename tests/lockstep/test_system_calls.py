@@ -1,7 +1,5 @@
 """The same small programs run on the real kernel and in lockstep, and must see the same."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

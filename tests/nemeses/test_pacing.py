@@ -1,7 +1,5 @@
 """Schedules keep the order of their events in a slower world."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

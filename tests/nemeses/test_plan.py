@@ -1,7 +1,5 @@
 """Planned faults have the right shape, are always healed, and depend only on the seed."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 import pytest

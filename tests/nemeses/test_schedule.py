@@ -1,7 +1,5 @@
 """Schedules: how they are made from finished runs, and how they are run again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The examples on the first page of the documentation work with `import sunder`."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Sequence

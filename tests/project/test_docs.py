@@ -8,8 +8,6 @@ The first line of a block decides what happens to it:
 * ```json FILE: writes the block to this file.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Runs the examples in the docstrings."""
 
-from __future__ import annotations
-
 import doctest
 from importlib import import_module
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The package and docs/reference/api.md list the same public names, and examples use only those."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

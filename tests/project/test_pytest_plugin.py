@@ -1,7 +1,5 @@
 """The plugin for pytest, as a user's project sees it."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import subprocess

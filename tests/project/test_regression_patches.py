@@ -4,8 +4,6 @@ The bug of `regressions/test_x.py` is the diff in `regressions/test_x.patch`. Th
 tests pass without their bugs.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

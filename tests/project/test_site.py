@@ -1,7 +1,5 @@
 """The site that `docs/site/build` builds can be read and searched without a web server and without the internet."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

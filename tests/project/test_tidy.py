@@ -1,7 +1,5 @@
 """Rules for this repository that linters do not know: everything is documented, and every file is used."""
 
-from __future__ import annotations
-
 import ast
 import re
 import tomllib

@@ -5,8 +5,6 @@ under other keys. This happened in three of 10,000 runs of the standard presets.
 number after every start (store/quorum.py).
 """
 
-from __future__ import annotations
-
 from cluster import SECOND
 from scenes import scene
 from simulated import Scene, play, with_valve

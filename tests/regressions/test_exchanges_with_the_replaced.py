@@ -5,8 +5,6 @@ yet. It answered the last request of the exchange with a value that was older th
 found with wrong clocks and membership changes. Now nodes accept such answers only from members (store/node.py).
 """
 
-from __future__ import annotations
-
 import pytest
 from ringed import ALL, MEMBERS, SECOND, Ringed, play
 from scenes import scene

@@ -5,8 +5,6 @@ the value, anti-entropy brought it back, and it expired again. The replicas neve
 tombstone to the record. Now an expiry does not shorten the clock (store/versions.py).
 """
 
-from __future__ import annotations
-
 from cluster import SECOND
 from scenes import scene
 from simulated import Scene, play

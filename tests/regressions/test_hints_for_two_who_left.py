@@ -4,8 +4,6 @@ The hints were passed on at the same time, and shared one entry in a table that 
 change never finished. The table is gone now (store/hints.py); the patch adds it again.
 """
 
-from __future__ import annotations
-
 from ringed import ALL, SPARES, Ringed, play
 from scenes import scene
 

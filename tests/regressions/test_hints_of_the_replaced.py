@@ -4,8 +4,6 @@ A replaced node deletes its hints when the ring is settled. But this node return
 Now it delivers no hint once it knows that it was replaced (store/hints.py).
 """
 
-from __future__ import annotations
-
 from ringed import ALL, MEMBERS, SECOND, Ringed, play
 from scenes import scene
 from simulated import with_valve

@@ -4,8 +4,6 @@ The read was closed before it sent its repairs, so nothing handled the refusal. 
 replica kept the deleted value forever. Now reads stay open until their repairs are acknowledged (store/read.py).
 """
 
-from __future__ import annotations
-
 from cluster import SECOND
 from scenes import scene
 from simulated import Scene, play, with_valve

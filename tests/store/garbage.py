@@ -1,7 +1,5 @@
 """Hypothesis strategies for invalid input: from random bytes to messages that are almost valid."""
 
-from __future__ import annotations
-
 from base64 import urlsafe_b64encode
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Runs a node's log on a simulated disk, to test crashes, merges and damage."""
 
-from __future__ import annotations
-
 from collections.abc import Coroutine, Iterator
 from heapq import heappush
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs real node processes on the loopback interface, for tests that need sockets, signals or a disk."""
 
-from __future__ import annotations
-
 import http.client
 import random
 import signal

@@ -1,7 +1,5 @@
 """A simulated cluster that gives tests access to its nodes, to insert and inspect records."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Messages that an attacker who has read the source can send to a node's peer port."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Each token gives access to certain pages of the HTTP API, and to no others."""
 
-from __future__ import annotations
-
 from cluster import Cluster
 from scenes import scene
 from test_scenes import play

@@ -1,7 +1,5 @@
 """Log merges keep all current data, survive a crash at any point, and repair damage."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

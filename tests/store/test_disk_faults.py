@@ -1,7 +1,5 @@
 """Tests disk faults: their effects, their evidence, and how the store handles them."""
 
-from __future__ import annotations
-
 import resource
 from collections.abc import Awaitable, Callable
 from pathlib import Path

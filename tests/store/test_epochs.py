@@ -1,7 +1,5 @@
 """No two writes get the same dot, even after a wiped or restored disk."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Anti-entropy, with hints and read repair turned off."""
 
-from __future__ import annotations
-
 import msgspec
 from cluster import SECOND, Cluster
 from planted import NODES, Nodes, record

@@ -3,8 +3,6 @@
 Simulated nodes receive it through `Node.http` and `Node.handle_frame`, real processes through their sockets.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """The consistency horizon after restarts, reboots and clock changes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 
 import msgspec

@@ -1,7 +1,5 @@
 """Acknowledged data reaches every replica, whatever its size, and a refused message does not delay others."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import permutations
 from typing import Any

@@ -1,7 +1,5 @@
 """Recovery of the log: cuts a torn tail, skips damage, keeps acknowledged records."""
 
-from __future__ import annotations
-
 import itertools
 
 from hypothesis import given, settings

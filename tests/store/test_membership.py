@@ -1,7 +1,5 @@
 """Membership changes: where data is stored in each phase, who answers, and crashes at any point."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """Merkle trees: independent of the order of updates, equal after a rebuild, comparable at every depth."""
 
-from __future__ import annotations
-
 from itertools import pairwise
 
 from hypothesis import given

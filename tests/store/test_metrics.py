@@ -1,7 +1,5 @@
 """The metrics of a node and their page."""
 
-from __future__ import annotations
-
 import re
 
 from sunder.store.metrics import RECENT, Gauges, Latencies, Metrics, expose, labels

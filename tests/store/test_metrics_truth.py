@@ -1,7 +1,5 @@
 """Compares each metric with what the nodes really did."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -6,7 +6,7 @@ replica must have.
 
 from collections.abc import Awaitable, Iterable
 from itertools import product
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 import pytest
@@ -19,7 +19,6 @@ from simulated import NODES, Scene
 from examples import FEW
 from sunder.nemeses.fault import Action, Kill, Restart, Stop
 
-T = TypeVar("T")
 
 PLACES, SIZES = st.integers(0, 4), st.integers(0, 3)
 SETTINGS = st.fixed_dictionaries(
@@ -195,7 +194,7 @@ class Store(RuleBasedStateMachine):
         if self.is_sloppy and not self.down:
             self.spread(self.writes)
 
-    def run(self, step: Awaitable[T]) -> T:
+    def run[T](self, step: Awaitable[T]) -> T:
         return self.cluster.world.loop.run_until_complete(step)
 
 

@@ -1,7 +1,5 @@
 """The alert rules and the dashboard use only metrics that a node exports."""
 
-from __future__ import annotations
-
 import json
 import re
 from functools import cache

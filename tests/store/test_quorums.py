@@ -1,7 +1,5 @@
 """Quorums: which answers count, what a repaired read guarantees, and how long a client waits."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

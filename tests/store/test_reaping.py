@@ -1,7 +1,5 @@
 """Tombstones and expired values: when they are removed, what blocks that, and what may come back."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 

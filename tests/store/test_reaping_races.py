@@ -1,7 +1,5 @@
 """Races between the removal of a tombstone and delayed messages, open requests and new hints."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 

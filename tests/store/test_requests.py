@@ -1,7 +1,5 @@
 """Tests which client requests the parser accepts."""
 
-from __future__ import annotations
-
 import pytest
 
 from sunder.store.api import HEAD_BYTES_MAX, BadRequest, RequestParser

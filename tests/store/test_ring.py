@@ -1,7 +1,5 @@
 """The placement of keys on nodes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """A small simulated cluster: quorums, hints, repair and responses to clients."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 from cluster import SECOND, Cluster

@@ -1,7 +1,5 @@
 """Three real nodes on the loopback interface, with clients, peers, unknown senders and signals."""
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Iterator

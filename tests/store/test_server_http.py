@@ -1,7 +1,5 @@
 """The HTTP server for clients: order of responses, limits and timeouts."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

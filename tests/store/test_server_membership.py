@@ -1,7 +1,5 @@
 """Membership changes with real processes and new addresses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

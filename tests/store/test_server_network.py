@@ -1,7 +1,5 @@
 """The real network between nodes, within one process: order, loss, limits, and peers that stall or misbehave."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 from collections.abc import Awaitable, Callable

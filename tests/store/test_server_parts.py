@@ -1,7 +1,5 @@
 """Parts of the real server: the disk, and the parser for addresses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import os

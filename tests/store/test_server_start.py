@@ -1,7 +1,5 @@
 """The start of `python -m sunder.store`. Mistakes give a one-line message and exit status 254."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compares the consistency horizon with the true age of the oldest difference between replicas."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

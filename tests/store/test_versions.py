@@ -1,7 +1,5 @@
 """Properties of merges, and the problems that dotted version vectors solve."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

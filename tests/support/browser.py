@@ -1,7 +1,5 @@
 """A headless browser for tests of pages: the Chromium of the Linux distribution, or its Firefox in the part `firefox`."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

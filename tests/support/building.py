@@ -1,7 +1,5 @@
 """Short ways to build tests, databases and programs from objects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Lets tests send requests to the nodes of any world, and inspect them."""
 
-from __future__ import annotations
-
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Runs commands of sunder, in this process or in others, and returns what they print."""
 
-from __future__ import annotations
-
 import math
 import os
 import subprocess

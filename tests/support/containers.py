@@ -1,7 +1,5 @@
 """Worlds with containers for tests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from functools import cache
 from pathlib import Path

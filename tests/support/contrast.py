@@ -1,7 +1,5 @@
 """Measures in the browser whether the text of a page has enough contrast (WCAG 2)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

@@ -1,7 +1,5 @@
 """A Dask scheduler and workers as processes of this machine, which can be started and killed one by one."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex

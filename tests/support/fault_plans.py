@@ -1,7 +1,5 @@
 """A short way to plan faults in tests."""
 
-from __future__ import annotations
-
 from sunder.nemeses.draw import Draw
 from sunder.nemeses.plan import Injections, Scope, plan_parts
 from sunder.nemeses.schedule import TimedFault

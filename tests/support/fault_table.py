@@ -1,7 +1,5 @@
 """Makes the table of faults in docs/reference/faults.md, with their fields and an example of each."""
 
-from __future__ import annotations
-
 import typing
 from typing import Any, Literal, get_args, get_origin
 

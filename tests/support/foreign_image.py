@@ -1,7 +1,5 @@
 """A database in an image that contains only one static program: no shell, no Python, no libraries."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Runs generators without an event loop. The test decides how clients answer."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Generates large histories of a correct store quickly, with optional anomalies."""
 
-from __future__ import annotations
-
 from itertools import count
 from random import Random
 from typing import Any

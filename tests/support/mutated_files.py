@@ -6,8 +6,6 @@ An audit hook sees everything that the commands open, write, start or connect to
 and its number, so `--only NUMBER` repeats one of them. Inputs that break a rule are kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import faulthandler

@@ -1,7 +1,5 @@
 """Runs commands as the user of the machine that `.ci/machine` has started."""
 
-from __future__ import annotations
-
 import subprocess
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Writes the tables and the JSON schema in docs/ from the code: `python tests/support/reference.py`."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 import re

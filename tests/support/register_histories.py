@@ -1,7 +1,5 @@
 """Random histories of registers, for every variant of the guarantee."""
 
-from __future__ import annotations
-
 from random import Random
 from typing import Any
 

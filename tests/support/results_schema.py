@@ -1,7 +1,5 @@
 """Makes the JSON Schema of results.json and of the output of `--json`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

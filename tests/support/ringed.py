@@ -1,7 +1,5 @@
 """A simulated cluster with spare nodes, to test membership changes."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Turns async functions into tests."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps

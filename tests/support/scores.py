@@ -3,8 +3,6 @@
 This takes some minutes. For each bug, runs the settings that should expose it until the right checker reports it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """A proxy for the Docker engine that withholds one of the engine's answers."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Generator

@@ -1,9 +1,7 @@
 """Runs scenes on simulated nodes of the built-in store."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Self
 
 from cluster import Cluster
 
@@ -13,8 +11,6 @@ from sunder.store import messages
 from sunder.store.config import Config
 from sunder.store.messages import Message
 from sunder.store.node import Node
-
-S = TypeVar("S", bound="Scene")
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
@@ -55,7 +51,7 @@ class Scene(Cluster):
 
         await self.until(poll, [*left], seconds)
 
-    def play(self: S, scene: Callable[[S], Awaitable[None]]) -> dict[str, str]:
+    def play(self, scene: Callable[[Self], Awaitable[None]]) -> dict[str, str]:
         """Starts the nodes, runs the scene and stops the nodes. Returns their logs. Fails if a task or callback of a
         node has raised an exception, because the node itself only logs it."""
 

@@ -1,7 +1,5 @@
 """Shrinks a history that makes a test fail, so that people can read it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

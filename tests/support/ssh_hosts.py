@@ -1,7 +1,5 @@
 """Hosts for tests over SSH: containers with an SSH server, shared by all tests of a session."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import subprocess

@@ -1,7 +1,5 @@
 """Runs any program in lockstep, in the place of the controller."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable

@@ -4,8 +4,6 @@ Hypothesis draws only the size, the percentage of mistakes, and a seed. If it dr
 be empty.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from random import Random
 from typing import Any, NamedTuple

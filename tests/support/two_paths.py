@@ -1,7 +1,5 @@
 """Judges a history with both engines: plain code and kernels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

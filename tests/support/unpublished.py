@@ -1,7 +1,5 @@
 """Finds traces of the folder `hunt`, which describes bugs that are not reported yet, in files that get published."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from pathlib import Path

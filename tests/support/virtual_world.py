@@ -1,7 +1,5 @@
 """Running nodes without a database, for tests of the core. It uses asyncio's loop with simulated time."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import selectors

@@ -1,7 +1,5 @@
 """Lets tests wait for something that happens in another process, thread or task."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable

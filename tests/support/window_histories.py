@@ -4,8 +4,6 @@ A small database answers the operations. Sometimes it loses a write, answers fro
 come on time, early, late, twice or never, and some clients use a window long after it has retired.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from pathlib import Path
 from random import Random

@@ -1,7 +1,5 @@
 """Runs the same tests in several worlds, because the effect of a fault must not depend on the world."""
 
-from __future__ import annotations
-
 import asyncio
 import platform
 from collections.abc import Callable, Coroutine, Iterator

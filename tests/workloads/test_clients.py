@@ -1,7 +1,5 @@
 """Tests the clients of workloads with scripted answers: what they record, and what they write back."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One declared guarantee drives all workloads on registers, and clients are asked only for what they can send."""
 
-from __future__ import annotations
-
 from itertools import islice
 from typing import Any
 

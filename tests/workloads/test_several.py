@@ -1,7 +1,5 @@
 """Several workloads can run at once."""
 
-from __future__ import annotations
-
 import pytest
 
 import sunder

@@ -3,8 +3,6 @@
 Any program of the run adds a line with the system call NOTE. A line has the simulated microseconds, the node, and words.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from typing import TextIO

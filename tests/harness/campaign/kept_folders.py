@@ -1,7 +1,5 @@
 """Looks at the folder `runs` from outside: its size, and the links and commands in its pages."""
 
-from __future__ import annotations
-
 import base64
 import html
 import json

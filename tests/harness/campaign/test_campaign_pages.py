@@ -1,7 +1,5 @@
 """The page of a campaign in a real browser: it needs no server, and can be copied, searched and shared."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 from dataclasses import replace

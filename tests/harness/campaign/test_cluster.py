@@ -1,7 +1,5 @@
 """Campaigns on Dask workers that lack the user's checkout."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import os

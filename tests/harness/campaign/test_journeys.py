@@ -1,7 +1,5 @@
 """What users do with campaigns, from the first green one to the closed bug. Every run is real."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A compacted log is small, and gives the same entries, ages, rates, notes and trend as the whole one."""
 
-from __future__ import annotations
-
 import lzma
 import os
 import random

@@ -1,7 +1,5 @@
 """A month of nights that follow the workflow of `sunder init`, each on a fresh runner. All commands and runs are real."""
 
-from __future__ import annotations
-
 import shlex
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """What a user finds in the morning can be trusted: no bug hides behind another, and no stray timeout fails a check."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 Every command and every run is real.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """What a disk budget deletes, in which order, and what the pages say afterwards."""
 
-from __future__ import annotations
-
 import shutil
 import sqlite3
 import zlib

@@ -1,7 +1,5 @@
 """A campaign repeats a few jobs with a sabotage, and says what it has caught. These jobs count nowhere else."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

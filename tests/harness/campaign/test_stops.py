@@ -1,7 +1,5 @@
 """A campaign is red after a proof, however it was stopped. It resumes only on the same build."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """A git repository with a tiny store, in which tests use the command line as a user would."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Tests the command line: exit codes, error messages, and what goes to standard output."""
 
-from __future__ import annotations
-
 import json
 import re
 import secrets

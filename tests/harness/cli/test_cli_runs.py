@@ -1,7 +1,5 @@
 """Tests complete runs in the simulator, started as users start them. Some are interrupted."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """Tests `sunder doctor`."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

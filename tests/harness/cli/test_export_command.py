@@ -1,7 +1,5 @@
 """Tests `sunder export`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

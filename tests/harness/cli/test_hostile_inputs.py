@@ -1,7 +1,5 @@
 """Files crafted by an attacker who has read the source lead to a verdict or to one short error message."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

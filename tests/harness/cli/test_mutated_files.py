@@ -1,7 +1,5 @@
 """Runs sunder's commands on 300 damaged files. `python tests/support/mutated_files.py` does the same for longer."""
 
-from __future__ import annotations
-
 import secrets
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Every command that sunder prints must run as printed, in a new shell, for every kind of system."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Tests that `sunder prune` deletes old valid runs, but never failed runs or files behind links."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import many_runs

@@ -1,7 +1,5 @@
 """Tests `sunder report` with runs and with histories of other tools."""
 
-from __future__ import annotations
-
 import shutil
 import webbrowser
 from pathlib import Path

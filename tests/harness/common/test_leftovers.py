@@ -3,8 +3,6 @@
 Each run in containers ends all orphans of the machine, so the tests that watch one run `alone`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

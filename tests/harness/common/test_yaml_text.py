@@ -1,7 +1,5 @@
 """YAML from somebody else is parsed within limits."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

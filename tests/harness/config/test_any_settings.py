@@ -4,8 +4,6 @@ The standard presets cover only a few settings. Others may cause false alarms, f
 hold under some fault.
 """
 
-from __future__ import annotations
-
 import json
 import secrets
 from contextlib import suppress

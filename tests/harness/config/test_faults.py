@@ -1,7 +1,5 @@
 """Written fault schedules: their meaning, their error messages, and plans that are converted back to YAML."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

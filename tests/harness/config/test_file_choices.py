@@ -1,7 +1,5 @@
 """A file from somebody else cannot choose hosts, paths or code. The user has to choose them again."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Mapping

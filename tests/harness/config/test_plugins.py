@@ -1,7 +1,5 @@
 """Tests `sunder new` and `--plugin`."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Settings: how flags, environment, file and preset are merged, and which values are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

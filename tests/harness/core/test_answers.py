@@ -1,7 +1,5 @@
 """What a client's methods return is checked before it enters the history."""
 
-from __future__ import annotations
-
 import asyncio
 from contextlib import closing
 from typing import Any

@@ -1,7 +1,5 @@
 """After the heal, a user's database is read through every node until the nodes agree. The time is measured and judged."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, ClassVar

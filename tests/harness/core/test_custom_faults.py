@@ -1,7 +1,5 @@
 """Faults and properties that users define in their client file."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """After the recovery, all members must report the same digest. Members that lag get time, and empty digests prove nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The limit for faults that destroy data, and how users can remove it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

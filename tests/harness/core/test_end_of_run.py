@@ -1,7 +1,5 @@
 """At the end of a run, every node that clients use must serve them again, and shows its data."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The nemesis finds the primary replicas that a fault is aimed at, and refuses to destroy too many copies."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

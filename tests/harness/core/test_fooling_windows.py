@@ -1,7 +1,5 @@
 """Attempts to get a wrong verdict out of a run in windows."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Before the first fault, a write through one node must be seen through each node that serves reads."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Impossible faults are refused before a run begins, with a remedy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

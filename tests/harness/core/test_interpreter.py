@@ -1,7 +1,5 @@
 """The interpreter in a world with virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import traceback
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,5 @@
 """With `--set large_values=true`, the database gets long text, and the history keeps only numbers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """Tests how sunder finds the leader of a database, and how clients follow it."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any, ClassVar

@@ -3,8 +3,6 @@
 The tests that need a certain load in real time run at night.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ctypes
 import json

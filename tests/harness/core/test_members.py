@@ -1,7 +1,5 @@
 """Nodes leave the cluster of a user's database, and join it again."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable, Callable, Sequence

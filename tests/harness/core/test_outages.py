@@ -1,7 +1,5 @@
 """What a fault costs the users of the database: how long no client was served, and how slow the answers were."""
 
-from __future__ import annotations
-
 from itertools import combinations, permutations, product
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Clients can choose the order, the shares and the arguments of their operations, and hold locks for a time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from itertools import islice

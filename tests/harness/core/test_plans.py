@@ -1,7 +1,5 @@
 """Plans of faults: written schedules, and runs in which all nodes recover between two series of faults."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

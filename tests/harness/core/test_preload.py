@@ -1,7 +1,5 @@
 """The setting `preload` fills the database before the test."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """A leader that was paused and replaced may still answer. Only a fault that is aimed at the leader shows this."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """sunder observes the replicas of a user's database before its own reads can repair them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A run is a series of rounds: each has its faults, its recovery, its convergence time and its reads."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

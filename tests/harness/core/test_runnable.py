@@ -1,7 +1,5 @@
 """Tests the error messages for schedules that cannot be run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

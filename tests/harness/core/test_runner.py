@@ -1,7 +1,5 @@
 """Complete runs: their phases, the guarantees to judge, failures and replays."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from typing import Any

@@ -1,7 +1,5 @@
 """Collecting metrics during a run."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Streams stay open while writes fail, resume after they break, and are judged. The database here is a list in memory."""
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator

@@ -1,7 +1,5 @@
 """Tests databases that users describe: their clients, their guarantees, and how sunder tests them."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

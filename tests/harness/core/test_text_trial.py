@@ -1,7 +1,5 @@
 """`sunder try` and the default campaign use `cart` and `set` only if a store with siblings can hold their text."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Calls that never return, and commands that never end."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

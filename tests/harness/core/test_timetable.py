@@ -1,7 +1,5 @@
 """On real nodes, faults are injected at their planned times, and are proved beside each other."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import pairwise
 from pathlib import Path

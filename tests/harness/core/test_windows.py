@@ -1,7 +1,5 @@
 """A long run is judged in windows while it lasts, in bounded memory, and gets the verdict of the whole history."""
 
-from __future__ import annotations
-
 import gc
 import json
 import math

@@ -1,7 +1,5 @@
 """Each shipped database gets the expected verdict on real nodes. test_published_bugs.py has Galera, and more of the others."""
 
-from __future__ import annotations
-
 import gc
 from typing import Any
 

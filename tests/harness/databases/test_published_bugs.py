@@ -4,8 +4,6 @@
 the releases, under the names that the page uses.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

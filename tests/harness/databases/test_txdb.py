@@ -1,7 +1,5 @@
 """Tests the checkers with txdb, which is valid at its own isolation level and invalid at the next stronger one."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

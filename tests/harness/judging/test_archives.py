@@ -1,8 +1,6 @@
 """An archive, such as the attachment of a bug report, is judged like the files in it. Opening it has no side
 effects."""
 
-from __future__ import annotations
-
 import io
 import lzma
 import os

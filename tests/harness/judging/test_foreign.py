@@ -2,8 +2,6 @@
 short message.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Everything that the answers in another tool's file contain is judged, or named as not judged."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

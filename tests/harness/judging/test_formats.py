@@ -1,7 +1,5 @@
 """Files of each tool are recognised by their content, and get the right verdict."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

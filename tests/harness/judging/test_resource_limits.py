@@ -1,7 +1,5 @@
 """A checker that exceeds the limits of time or memory returns `unknown`, and the next one still runs."""
 
-from __future__ import annotations
-
 import resource
 import time
 from collections.abc import Generator

@@ -4,8 +4,6 @@ Shares no code with the checker. The surviving values come from the nodes' repli
 replaced others, and which of them the final reads returned.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 from unittest import mock

@@ -1,7 +1,5 @@
 """Complete runs in containers and on hosts: planted bugs are found, and the store without bugs is valid."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 from typing import Any

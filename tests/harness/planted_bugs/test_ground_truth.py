@@ -1,7 +1,5 @@
 """`lost_writes` reports exactly the writes that the simulator knows to be lost."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

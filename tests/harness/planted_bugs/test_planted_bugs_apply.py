@@ -2,8 +2,6 @@
 the patched code.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The simulator knows which writes were really lost. Every run that may lose writes is compared with it.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import pytest

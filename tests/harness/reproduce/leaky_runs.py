@@ -1,7 +1,5 @@
 """Simulated runs that depend on more than their seed. After one second, node n2 usually sends a value such as the time."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """A run must depend only on its seed. If a second run with the same seed differs, sunder reports this."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Generator
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Tests replays of schedules that users have edited."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The Python API runs and replays as the commands do, also in the world of a plugin."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

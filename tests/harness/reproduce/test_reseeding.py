@@ -1,7 +1,5 @@
 """Runs are repeated with other seeds: from the beginning, or from a chosen moment on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

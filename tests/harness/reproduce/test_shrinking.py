@@ -1,7 +1,5 @@
 """Tests the whole way from a planted bug to the generated test."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests the steps of shrinking, in every world. Simple conditions for a failure take the place of runs."""
 
-from __future__ import annotations
-
 import runpy
 import sys
 from collections.abc import Callable, Iterator

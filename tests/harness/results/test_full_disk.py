@@ -1,7 +1,5 @@
 """If the disk is full, some files are missing, but there is always a verdict."""
 
-from __future__ import annotations
-
 import errno
 import json
 import resource

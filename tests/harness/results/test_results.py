@@ -1,7 +1,5 @@
 """Run folders: their files, their unique names, and reading them back."""
 
-from __future__ import annotations
-
 import shlex
 from datetime import UTC, datetime
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Results follow the schema in the docs. Results of another version are refused."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

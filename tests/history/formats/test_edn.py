@@ -1,7 +1,5 @@
 """EDN is read in the same way as by Clojure, and invalid input is rejected quickly."""
 
-from __future__ import annotations
-
 from fractions import Fraction
 from typing import Any
 

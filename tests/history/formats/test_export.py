@@ -1,7 +1,5 @@
 """Exported histories get the same verdict when they are read back."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """A history from another tool is judged in the one reading that fits. If several fit, an option decides."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests histories in which one operation reads or writes several registers, as a map."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

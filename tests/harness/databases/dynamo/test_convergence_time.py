@@ -1,7 +1,5 @@
 """The convergence time of the built-in store counts from the heal, also while clients go on."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The failure stories in examples pass, and fail with the planted bugs that their page names."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulator checks each invariant of the built-in store when a node reports it. It reports exactly the false ones."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Constants of the store that vary between seeds."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

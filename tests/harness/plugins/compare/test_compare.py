@@ -1,7 +1,5 @@
 """`sunder compare`: each measurement from a history of a few lines, the runs that are reused, and the page."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 

@@ -4,8 +4,6 @@
 build of the operator takes up to 25 minutes.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

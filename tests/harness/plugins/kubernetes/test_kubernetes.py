@@ -3,8 +3,6 @@
 The variable KUBERNETES_TEST_CONTEXT names the cluster. Its machines need the images sunder-node and sunder-test-tiny.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """How pods are chosen and described, without a cluster."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import threading

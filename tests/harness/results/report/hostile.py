@@ -1,7 +1,5 @@
 """A report full of values that try to inject markup: tags, attributes, comments, control characters, lone surrogates."""
 
-from __future__ import annotations
-
 import sample_runs
 
 from sunder.checkers.verdict import Anomaly, Edge, Valid, Verdict

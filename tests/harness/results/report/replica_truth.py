@@ -5,8 +5,6 @@ It looks at that state before each step of a key, and after each instant with on
     python tests/harness/results/report/replica_truth.py SEEDS [BUG ...]
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

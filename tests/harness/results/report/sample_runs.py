@@ -1,7 +1,5 @@
 """Invented runs for tests of the report: a register workload with faults, probes, logs and results."""
 
-from __future__ import annotations
-
 import heapq
 from hashlib import blake2b
 from typing import Any

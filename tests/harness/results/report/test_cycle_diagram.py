@@ -1,7 +1,5 @@
 """The report draws a cycle of transactions as boxes. An arrow says why one transaction came after another."""
 
-from __future__ import annotations
-
 import re
 
 import pytest

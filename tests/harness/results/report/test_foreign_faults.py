@@ -1,7 +1,5 @@
 """The report shows faults from histories of other tools: their names, and how long they lasted."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The report as a whole: it is complete, it loads nothing, and values from a history cannot run as code."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re

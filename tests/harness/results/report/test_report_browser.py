@@ -1,7 +1,5 @@
 """The report in a real browser: no requests, no errors, and working charts, keys and copy buttons."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

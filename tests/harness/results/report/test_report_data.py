@@ -1,7 +1,5 @@
 """The data of the charts: packed operations, swimlanes, faults, observations of the probe, and log lines."""
 
-from __future__ import annotations
-
 import base64
 import json
 import re

@@ -1,7 +1,5 @@
 """How the report describes faults and their evidence."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -1,7 +1,5 @@
 """The report's charts of metrics."""
 
-from __future__ import annotations
-
 from sunder.harness.core.samples import Sample
 from sunder.harness.results.report.charts import metrics
 

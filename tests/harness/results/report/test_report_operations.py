@@ -1,7 +1,5 @@
 """The report reads small and large histories in different ways. Both give the same arrays of client operations."""
 
-from __future__ import annotations
-
 import numpy as np
 import sample_runs
 

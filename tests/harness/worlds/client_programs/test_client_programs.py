@@ -1,7 +1,5 @@
 """A client can be a program in any language, which speaks JSON lines."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """Reading compose files through Docker Compose, choosing the roles of their services, and a run's private copy."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

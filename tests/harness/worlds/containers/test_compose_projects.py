@@ -1,7 +1,5 @@
 """A compose project with several roles runs as it does under Docker Compose."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The version of the software in a container is found even if the engine knows nothing about its image."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any, cast

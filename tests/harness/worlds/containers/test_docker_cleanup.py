@@ -1,7 +1,5 @@
 """Containers are removed after Ctrl-C, SIGTERM and errors, and by the next run after SIGKILL."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

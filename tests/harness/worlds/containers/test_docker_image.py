@@ -1,7 +1,5 @@
 """Building the node image, and choosing the right one."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from concurrent.futures import ThreadPoolExecutor

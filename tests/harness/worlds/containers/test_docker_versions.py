@@ -1,7 +1,5 @@
 """Clusters with two versions of the store, and rolling upgrades."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """What only containers can show about faults: their rules, their shells, and faults that miss. tests/conformance has the rest."""
 
-from __future__ import annotations
-
 import secrets
 import socket
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Faults in containers whose images have no shell and no tools, and the clean-up after the harness was killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """Kills the harness at several moments of runs and image builds. The next start removes everything that it left behind."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

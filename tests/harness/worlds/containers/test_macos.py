@@ -1,7 +1,5 @@
 """What a Mac lacks: /proc, some functions of `os`, and a route to containers. Linux can hide all of these."""
 
-from __future__ import annotations
-
 import json
 import os
 import platform

@@ -1,7 +1,5 @@
 """An engine that never gives one of its answers must not keep a run from ending."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor

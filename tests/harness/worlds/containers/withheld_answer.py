@@ -5,8 +5,6 @@
 With `running`, the node is a container that sunder has not started.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Faults in databases that already run on hosts, and in hosts that can be reached only over SSH."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The hosts file, and the clean-up on hosts."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib

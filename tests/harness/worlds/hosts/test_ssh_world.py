@@ -1,7 +1,5 @@
 """Hosts over SSH: reservations, leases, and the clean-up."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """`--world lockstep`, as a user meets it."""
 
-from __future__ import annotations
-
 import gzip
 import html
 import json

@@ -1,7 +1,5 @@
 """Runs a program from `agents/` on this machine, and sends it requests."""
 
-from __future__ import annotations
-
 import json
 import os
 import select

@@ -1,7 +1,5 @@
 """Containers that no client can reach, although they still reach each other."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

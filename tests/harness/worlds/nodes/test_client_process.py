@@ -1,7 +1,5 @@
 """Clients run in their own processes if a run has faults on clients."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

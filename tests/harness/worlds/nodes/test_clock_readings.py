@@ -1,7 +1,5 @@
 """Verification of clock faults on real nodes, from readings of the clock."""
 
-from __future__ import annotations
-
 from unittest.mock import AsyncMock
 
 import pytest

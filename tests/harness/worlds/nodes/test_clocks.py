@@ -1,7 +1,5 @@
 """The program that gives processes a wrong clock: on this machine, and in containers."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

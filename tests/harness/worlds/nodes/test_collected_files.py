@@ -1,7 +1,5 @@
 """At the end of a run, sunder stops the nodes in order, and collects the files that the database names."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Downloads of Python packages for other versions of Python."""
 
-from __future__ import annotations
-
 import zipfile
 from pathlib import Path
 

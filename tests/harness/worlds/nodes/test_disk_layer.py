@@ -3,8 +3,6 @@
 Each file system is mounted in its own mount namespace. This process sees the plain files at the same path.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

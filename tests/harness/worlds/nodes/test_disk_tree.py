@@ -1,8 +1,6 @@
 """Tests which files and writes survive a power loss in the FUSE file system. Does not mount it: test_disk_layer.py does
 this."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Iterator

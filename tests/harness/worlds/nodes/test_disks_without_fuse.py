@@ -1,7 +1,5 @@
 """Disk faults without FUSE. Some work on plain files. For the others, an error message names a remedy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The FUSE file system outlives the shell of its node. If it crashes, this is an error of the harness, not of the node."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

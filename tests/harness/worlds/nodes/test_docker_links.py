@@ -1,7 +1,5 @@
 """The iptables rules that make a partition."""
 
-from __future__ import annotations
-
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.agents import host
 from sunder.harness.worlds.nodes.mechanisms import links

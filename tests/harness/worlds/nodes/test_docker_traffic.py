@@ -1,7 +1,5 @@
 """Impaired links in containers: they heal when the harness ends, and do not affect clients or other iptables rules."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys

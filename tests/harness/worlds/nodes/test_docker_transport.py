@@ -1,7 +1,5 @@
 """The HTTP transport for real nodes. It must not confuse "never sent" with "no answer", or one answer with another."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from copy import copy

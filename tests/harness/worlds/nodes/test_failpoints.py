@@ -1,7 +1,5 @@
 """Faults at failpoints: in an image without tools, in a package, in a replay, and after the harness was killed."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

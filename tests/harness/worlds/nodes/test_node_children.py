@@ -1,7 +1,5 @@
 """Process faults also affect child processes."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

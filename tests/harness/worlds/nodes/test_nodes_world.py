@@ -1,7 +1,5 @@
 """Worlds with real nodes, without any machine."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from types import SimpleNamespace

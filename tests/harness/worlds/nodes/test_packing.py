@@ -1,7 +1,5 @@
 """Tests which files are copied to the nodes."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from pathlib import Path

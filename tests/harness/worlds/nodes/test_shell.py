@@ -1,7 +1,5 @@
 """Tests the shell on a node's machine. A bash on this machine takes its place."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Awaitable, Callable

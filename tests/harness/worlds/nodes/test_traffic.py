@@ -1,7 +1,5 @@
 """Impaired links on real nodes: the iptables rules, and the delay or loss of each packet."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

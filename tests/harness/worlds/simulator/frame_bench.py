@@ -1,7 +1,5 @@
 """A simulated network with three nodes that record the frames they receive."""
 
-from __future__ import annotations
-
 import pytest
 
 from sunder.harness.worlds.simulator.loop import Gate, SimLoop

@@ -1,7 +1,5 @@
 """Faults on the clients of the built-in databases, which have no processes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

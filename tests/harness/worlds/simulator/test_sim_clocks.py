@@ -1,7 +1,5 @@
 """Clock faults in the simulator: jumps, drifts and strobes, alone and combined."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

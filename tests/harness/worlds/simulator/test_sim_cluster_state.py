@@ -1,7 +1,5 @@
 """The state of a simulated world, as `cluster_state` reports it. Reading it must not affect the run."""
 
-from __future__ import annotations
-
 from scenes import scene
 from sim_toy import MS, in_simulator, play, world
 

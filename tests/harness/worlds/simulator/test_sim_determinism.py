@@ -1,7 +1,5 @@
 """The simulator's trace: equal runs have equal hashes in any process, and different runs have different ones."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The simulated disk: what fsync makes durable, and what a power loss may destroy."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Random draws by identity: the same in every process, independent of their order, and uniform."""
 
-from __future__ import annotations
-
 from sunder.machine.draws import Draws, Latencies, table_of
 
 

@@ -1,7 +1,5 @@
 """Futures and tasks of simulated node code."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Impaired links in the simulator. As with TCP, frames may be late, but they always arrive in order."""
 
-from __future__ import annotations
-
 import pytest
 from frame_bench import MS, NUMBERED, Bench
 

@@ -1,7 +1,5 @@
 """The simulated event loop: the order of events, asyncio's primitives, and how it ends."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from heapq import heappush

@@ -1,7 +1,5 @@
 """The simulated network: order, delays, partitions, and broken connections."""
 
-from __future__ import annotations
-
 import pytest
 from frame_bench import MS, NUMBERED, Bench
 

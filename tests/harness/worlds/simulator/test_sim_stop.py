@@ -1,7 +1,5 @@
 """SIGTERM in the simulator: what a process still does before it ends."""
 
-from __future__ import annotations
-
 from scenes import scene
 from sim_toy import OK, SECOND, Toy, ask, in_simulator, play, world
 

@@ -1,7 +1,5 @@
 """The simulated world: processes, transports, and faults with their evidence."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import signal
