@@ -217,7 +217,7 @@ def _compare_replicas(
 
 
 def _compare_answers(history: History, slow: Sequence[Anomaly], undecided: list[str]) -> Verdict:
-    """Judges the comparison of all nodes' answers after the heal (harness/core/rounds/answers.py)."""
+    """Judges the comparison of all nodes' answers after the heal (harness/core/replicas/answers.py)."""
     keys = group_by(history.select_observations("answer"), lambda op: op.key)
     found = [each for key, snapshots in keys.items() if (each := _different_answers(history, key, snapshots))]
     counts = KeyCounts(sum(len(snapshots) > 1 for snapshots in keys.values()), len(found))

@@ -4,7 +4,7 @@ A convergence time begins when the last fault that hinders replication has ended
 hinder none. The time ends when every replica has each write that was acknowledged before then, or a later version of it.
 Once the clients rest, the replicas must also agree on all later writes. Such a measurement is called "quiet".
 
-The watcher (harness/core/rounds/watcher.py) records each measurement as an observation `convergence`. Its result is a
+The watcher (harness/core/replicas/watcher.py) records each measurement as an observation `convergence`. Its result is a
 `Time`, which keeps its `TimeOutcome` wherever it is shown. checkers/dynamo/convergence.py judges the measurements, and
 checkers/figures/convergence.py makes the figure of them.
 """

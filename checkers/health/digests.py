@@ -1,7 +1,7 @@
 """Checks that all members report the same digest of their data once the clients have stopped.
 
 The harness calls the client's method `digest` on every node: once before the clients start, and repeatedly after each
-round and after the last recovery (harness/core/replicas/members.py). It records each answer that differs from the node's
+round and after the last recovery (harness/core/replicas/member_digests.py). It records each answer that differs from the node's
 previous one, and the last answer of each node if time runs out. A member that only lags gets time: a difference counts only
 if it stays for the whole limit. Only the comparison at the end proves the obligation.
 """

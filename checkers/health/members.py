@@ -1,7 +1,7 @@
 """Finds a member that no longer works, although clients do not notice because the other members form a majority.
 
 For example, a follower may be unable to append to its log. So if the members' data cannot be compared, the run ends
-with writes during which sunder pauses a minority (harness/core/participants/members.py). Such a write succeeds only if
+with writes during which sunder pauses a minority (harness/core/cluster/majorities.py). Such a write succeeds only if
 all other members work.
 """
 

@@ -1,6 +1,6 @@
 """Checks that the data of the setting `preload` is still there at the end of a run.
 
-The harness reads the values back through each node that serves clients (harness/core/participants/preload.py), and records for each
+The harness reads the values back through each node that serves clients (harness/core/keys/preload.py), and records for each
 node how many were intact, and which were not.
 """
 

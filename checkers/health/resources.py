@@ -1,6 +1,6 @@
 """Judges the memory, disk space, open files and latency of each node: reports growth, and enforces the user's limits.
 
-The harness samples each node during the run (harness/core/rounds/usage.py). Latencies come from the history's timeline.
+The harness samples each node during the run (harness/core/monitoring/usage.py). Latencies come from the history's timeline.
 
 Growth never fails a run, because data grows too, and so does a log until its first compaction. To find growth,
 `find_growth` drops the first quarter of the samples as warm-up, and cuts the rest into seven parts. The floor of a part

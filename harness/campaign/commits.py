@@ -21,7 +21,7 @@ from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import Commit, OnBase, Outcome, Reverted, Trace
 from sunder.harness.campaign.repository import UNUSABLE, Checkout, explain
 from sunder.harness.common import scratch, screen
-from sunder.harness.common.building import BuildFailed
+from sunder.harness.common.build_command import BuildFailed
 from sunder.harness.config.plugins import hash_plugins
 from sunder.harness.config.registry import find_world
 from sunder.harness.judging.failure import Same

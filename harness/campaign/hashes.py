@@ -21,7 +21,7 @@ from tempfile import gettempdir
 import msgspec
 from msgspec.structs import replace
 
-from sunder.harness.campaign.parts import (
+from sunder.harness.campaign.build_parts import (
     BASE_OF,
     Part,
     list_node_parts,

@@ -43,7 +43,7 @@ from sunder.harness.results.recording import (
     list_spellings,
 )
 from sunder.harness.results.report import costs
-from sunder.harness.results.running import save_interrupted
+from sunder.harness.results.run_in_folder import save_interrupted
 from sunder.history.history import Malformed
 from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header

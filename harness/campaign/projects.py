@@ -13,7 +13,7 @@ from typing import Any
 from sunder.harness.campaign import config, notes, unaimed
 from sunder.harness.campaign.repository import Repository
 from sunder.harness.common import screen
-from sunder.harness.common.building import git
+from sunder.harness.common.build_command import git
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration
 from sunder.harness.config.project.file import ProjectFile

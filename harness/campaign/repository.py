@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.records import Commit
 from sunder.harness.common import own_code, scratch, screen
-from sunder.harness.common.building import BuildFailed, git, run_build
+from sunder.harness.common.build_command import BuildFailed, git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.common.yaml_text import read_text

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign.repository import FILE_CLOCK_LAG_S
 from sunder.harness.common import secret_hashes
-from sunder.harness.common.building import git
+from sunder.harness.common.build_command import git
 from sunder.harness.common.secret_names import is_env_file
 from sunder.harness.results.environment import NO_CODE
 

@@ -11,8 +11,8 @@ from sunder.harness.config.build import build_test, make_trial
 from sunder.harness.config.registry import DATABASES, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
-from sunder.harness.core.smoke_test import list_tried
-from sunder.harness.core.text_trial import needs_text_trial
+from sunder.harness.core.trials.smoke_test import list_tried
+from sunder.harness.core.trials.text_trial import needs_text_trial
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 
 

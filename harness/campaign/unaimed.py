@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from sunder.harness.campaign import config
 from sunder.harness.common.errors import MachineProblem, UsageError
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 from sunder.harness.config import configuration
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.objects import make_test

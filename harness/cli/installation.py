@@ -15,7 +15,7 @@ from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from sunder.harness.common import own_code
-from sunder.harness.common.building import run_build
+from sunder.harness.common.build_command import run_build
 from sunder.harness.common.packages import DISTRIBUTION
 
 WHEELS = "sunder_db-*.whl"

@@ -13,8 +13,8 @@ from typing import NoReturn, cast
 import click
 
 from sunder.harness.cli.options import load_named_plugins, with_plugins
-from sunder.harness.common import exits, masking, processes, screen, startup
-from sunder.harness.common.building import BuildFailed
+from sunder.harness.common import exits, masking, own_processes, screen, startup
+from sunder.harness.common.build_command import BuildFailed
 from sunder.harness.common.errors import MachineProblem, UsageError, explain_file_error, refuse_unknown
 from sunder.harness.config.commands import COMMANDS
 from sunder.harness.config.installed_plugins import load_plugins
@@ -197,11 +197,11 @@ def _complain(message: str, code: int) -> int:
 
 def main() -> NoReturn:
     """Runs the command `sunder`."""
-    processes.exit_with_parent()
+    own_processes.exit_with_parent()
     if sys.stdout:  # the locale may lack a character of a key or a log
         cast("TextIOWrapper", sys.stdout).reconfigure(errors="backslashreplace")
     code = exits.INTERRUPTED
     # A second Ctrl-C may come while the first one is handled.
-    with suppress(KeyboardInterrupt), processes.interruptible():
+    with suppress(KeyboardInterrupt), own_processes.interruptible():
         code = call(sys.argv[1:])
     sys.exit(code)

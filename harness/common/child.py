@@ -12,7 +12,7 @@ from typing import IO, Any
 
 import msgspec
 
-from sunder.harness.common import masking, processes, progress
+from sunder.harness.common import masking, own_processes, progress
 
 STEP_CHARACTERS, PROGRESS_BYTES = 200, 1_024
 
@@ -30,7 +30,7 @@ class Child:
             stdout=subprocess.PIPE,
             stderr=self._errors,
             cwd=folder,
-            env=processes.child_environment(environment),
+            env=own_processes.child_environment(environment),
             # Ctrl-C should reach only the parent.
             start_new_session=True,
         )

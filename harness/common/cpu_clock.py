@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 
 STEP_SECONDS = 2.0
 

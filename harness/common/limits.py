@@ -16,7 +16,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from sunder.harness.common import processes
+from sunder.harness.common import own_processes
 
 DOWNLOAD_S = 1800.0
 """The maximum time for a download by another program, such as pip or Maven."""
@@ -63,7 +63,7 @@ def output(
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-        env=processes.child_environment(os.environ),
+        env=own_processes.child_environment(os.environ),
         process_group=0,
     ) as child:
         try:

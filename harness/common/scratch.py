@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from sunder.harness.common.processes import is_alive, unique_id
+from sunder.harness.common.own_processes import is_alive, unique_id
 
 _NAME = re.compile(r"sunder-[a-z]+-(?P<owner>[0-9a-f-]{36}\.\d+\.\d+\.\d+|pid\.\d+)-\w+")
 

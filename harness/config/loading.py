@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from sunder.harness.common import screen
-from sunder.harness.common.building import run_build
+from sunder.harness.common.build_command import run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import make_test

@@ -11,8 +11,8 @@ from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.common.packages import list_requirements, make_install_command
 from sunder.harness.config.fault_text import SERIES
-from sunder.harness.core.cluster.administrator import Maintenance
-from sunder.harness.core.cluster.backup import Backup
+from sunder.harness.core.nemesis.administrator import Maintenance
+from sunder.harness.core.nemesis.backup import Backup
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.database import Database, list_options, own_classes

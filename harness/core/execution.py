@@ -27,7 +27,6 @@ from sunder.harness.common.errors import (
     identify_error,
 )
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.participants.value_limit import read_outcome
 from sunder.harness.core.private_folder import open_private_folder
 from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import secrets
@@ -35,6 +34,7 @@ from sunder.harness.core.spec.live_judging import has_judge, is_judged_live
 from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
+from sunder.harness.core.trials.value_limit import read_outcome
 from sunder.harness.core.work import choose_work
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge

@@ -7,16 +7,16 @@ history judged.
 
 from contextlib import aclosing
 
+from sunder.harness.core.ending.final_reads import read_final_state
+from sunder.harness.core.ending.late_operations import perform_every_kind
+from sunder.harness.core.ending.recovery import recover
+from sunder.harness.core.monitoring.observation import Observation
 from sunder.harness.core.participant import Participants
 from sunder.harness.core.participants import list_participants
-from sunder.harness.core.rounds.comparisons import Comparisons
-from sunder.harness.core.rounds.final_reads import read_final_state
-from sunder.harness.core.rounds.late_operations import perform_every_kind
+from sunder.harness.core.replicas.comparisons import Comparisons
+from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.rounds.load import Load
-from sunder.harness.core.rounds.observation import Observation
-from sunder.harness.core.rounds.recovery import recover
 from sunder.harness.core.rounds.settle import Examiner, start_exited_nodes
-from sunder.harness.core.rounds.watcher import Watcher
 from sunder.harness.core.session import Session
 
 

@@ -11,11 +11,11 @@ from typing import Any
 import msgspec
 
 from sunder.harness.common.errors import FailedStart, NodeProblem, UsageError, describe_error, identify_error
-from sunder.harness.core import samples
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.interpreter import OwnClient, Worker
-from sunder.harness.core.keys import Keys
+from sunder.harness.core.keys.keys import Keys
 from sunder.harness.core.logs.watch import AlarmWatch
+from sunder.harness.core.monitoring import samples
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.replicas import open_inspector
 from sunder.harness.core.replicas.ledger import Ledger

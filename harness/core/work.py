@@ -12,6 +12,6 @@ def choose_work(test: Test) -> Callable[[Session], Coroutine[Any, Any, None]]:
     """Returns the argument for `Session.record`: the rounds of a run, or the steps of `sunder try`."""
     if not test.trial:
         return run_rounds
-    from sunder.harness.core.smoke_test import try_database
+    from sunder.harness.core.trials.smoke_test import try_database
 
     return try_database

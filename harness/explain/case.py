@@ -13,10 +13,10 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.core.spec.parts import Diagnostics
+from sunder.harness.explain.conversations import Traffic, shorten
 from sunder.harness.explain.life_picture import Life
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.harness.explain.run.run_data import RunData
-from sunder.harness.explain.traffic import Traffic, shorten
 from sunder.harness.explain.unusual import is_warning
 from sunder.harness.explain.values import Pattern
 from sunder.history.alarms import CONTROL_LINE

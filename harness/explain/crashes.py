@@ -6,7 +6,7 @@ from itertools import chain, islice
 from sunder.harness.common.wording import clock, cut, join_items
 from sunder.harness.core.logs.alarms import COLOR
 from sunder.harness.explain.case import QUOTE_MAX, Case, Finding
-from sunder.harness.explain.traffic import REACTION_NS, SAMPLE_MAX, name_file
+from sunder.harness.explain.conversations import REACTION_NS, SAMPLE_MAX, name_file
 from sunder.history.history import NEVER
 from sunder.history.plural import count
 

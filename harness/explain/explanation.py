@@ -16,6 +16,7 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import decisive, unusual
 from sunder.harness.explain.case import Case, Finding
+from sunder.harness.explain.conversations import shorten
 from sunder.harness.explain.focus import Focus, Step
 from sunder.harness.explain.life_picture import Life, write_life
 from sunder.harness.explain.needs import Needs
@@ -23,7 +24,6 @@ from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.explain.stacks import Moment, Stacks
 from sunder.harness.explain.story import Row, Story
-from sunder.harness.explain.traffic import shorten
 from sunder.harness.explain.unusual import CLIENTS, Comparison
 from sunder.history.capture import Event, Time
 from sunder.history.history import NEVER, History

@@ -14,7 +14,7 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import unusual
 from sunder.harness.explain.case import QUOTE_MAX, Case, Finding
-from sunder.harness.explain.traffic import SAMPLE_MAX
+from sunder.harness.explain.conversations import SAMPLE_MAX
 from sunder.history.errors import generalize
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS

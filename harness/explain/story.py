@@ -13,9 +13,9 @@ from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line
 from sunder.harness.explain import payloads
 from sunder.harness.explain.case import Case, Finding
+from sunder.harness.explain.conversations import name_file, shorten
 from sunder.harness.explain.crashes import find_start
 from sunder.harness.explain.run.fault_spans import FaultSpan, rank_faults
-from sunder.harness.explain.traffic import name_file, shorten
 from sunder.harness.explain.unusual import CLIENTS, make_template
 from sunder.history.capture import Event
 from sunder.history.history import NEVER

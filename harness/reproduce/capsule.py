@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core import samples
+from sunder.harness.core.monitoring import samples
 from sunder.harness.judging import run_files
 
 NEEDED = (run_files.HISTORY, run_files.RESULTS, run_files.SETTINGS)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal
 
-from sunder.harness.common import processes, scratch, screen
+from sunder.harness.common import own_processes, scratch, screen
 from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.packages import make_install_command
 from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
@@ -219,7 +219,7 @@ class Session:
         variables |= {} if sys.stdout.isatty() else PLAIN
         self._child = child = subprocess.Popen(words, stdin=stdin, env=os.environ | variables)
         self._stack.enter_context(
-            processes.handling(dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), interrupt))
+            own_processes.handling(dict.fromkeys((signal.SIGINT, signal.SIGTERM, signal.SIGHUP), interrupt))
         )
 
     def _check_child(self, seconds: float = 0) -> None:

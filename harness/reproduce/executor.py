@@ -25,7 +25,7 @@ from typing import Any, ClassVar, Literal, Protocol
 
 import msgspec
 
-from sunder.harness.common import processes
+from sunder.harness.common import own_processes
 from sunder.harness.common.child import Child, serve_parent
 from sunder.harness.common.cpu_clock import CpuClock
 from sunder.harness.common.errors import UsageError
@@ -209,7 +209,7 @@ class Executor:
         watch: Callable[[], None] = lambda: None,
     ) -> None:
         """`cluster` lists the workers of other machines for a build, or None for this machine. `watch` is called often."""
-        self._here = [Worker() for _ in range(workers or processes.count_cores())]
+        self._here = [Worker() for _ in range(workers or own_processes.count_cores())]
         self._cluster, self._watch = cluster, watch
         self._threads = ThreadPoolExecutor(THREADS_MAX)
         # This is fixed before the first task takes memory.
@@ -343,9 +343,9 @@ def _prepare() -> Callable[[_Request], Any]:
 
 
 if __name__ == "__main__":
-    processes.exit_with_parent()
+    own_processes.exit_with_parent()
     try:
-        with suppress(KeyboardInterrupt), processes.interruptible():
+        with suppress(KeyboardInterrupt), own_processes.interruptible():
             serve_parent(_Request, _prepare)
     except UsageError as mistake:
         sys.exit(" ".join(str(mistake).split()))

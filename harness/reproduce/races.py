@@ -4,7 +4,7 @@ from itertools import pairwise
 
 from msgspec.structs import replace
 
-from sunder.harness.core.cluster.connection import with_suffix
+from sunder.harness.core.client.driver import with_suffix
 from sunder.harness.core.spec.world import World
 from sunder.nemeses.schedule import Schedule, TimedOp
 from sunder.workloads import find_workload

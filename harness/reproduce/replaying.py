@@ -29,7 +29,7 @@ from sunder.harness.reproduce.ineffective import find_ineffective_faults
 from sunder.harness.reproduce.inputs import Input, Replay
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import Watch, run_in_folder
+from sunder.harness.results.run_in_folder import Watch, run_in_folder
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.schedule import Schedule
 

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from sunder.harness.common import own_code
-from sunder.harness.common.building import git
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.build_command import git
+from sunder.harness.common.own_processes import count_cores
 from sunder.harness.config import plugins, user_files
 from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import DEFAULTS

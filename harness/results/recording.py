@@ -29,8 +29,8 @@ from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
+from sunder.harness.core.monitoring import samples
 from sunder.harness.core.spec import secrets
 from sunder.harness.explain import explanation, unusual
 from sunder.harness.explain.case import list_lines

@@ -312,9 +312,9 @@ def chosen_variables(settings: Settings) -> list[str]:
     """Returns the variables of the user's shell that a compose file needs again, such as `REDIS_VERSION=8.0`."""
     if settings.compose is None:
         return []
-    from sunder.harness.worlds.containers import variables
+    from sunder.harness.worlds.containers import compose_variables
 
     return [
         f"{name}={shlex.quote(value)}"
-        for name, value in variables.list_chosen(Path(settings.compose)).items()
+        for name, value in compose_variables.list_chosen(Path(settings.compose)).items()
     ]

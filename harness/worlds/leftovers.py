@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from sunder.harness.common import processes, scratch, screen
+from sunder.harness.common import own_processes, scratch, screen
 from sunder.history import plural
 
 
@@ -17,7 +17,7 @@ def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
 
     problems: list[str] = []
     # End the processes first, because they remove their own files as they end.
-    ended = [] if run else processes.orphans() if dry_run else processes.end_orphans()
+    ended = [] if run else own_processes.orphans() if dry_run else own_processes.end_orphans()
     folders = [] if run else scratch.orphans() if dry_run else scratch.remove_orphans()
     reaped = Reaped()
     try:
@@ -33,7 +33,7 @@ def reap_here(dry_run: bool, run: str = "") -> tuple[list[str], list[str]]:
     if reaped.left:
         left = ", ".join(reaped.left)
         problems.append(f"Docker could not remove {left}: try again, or restart Docker first")
-    if not (dry_run or run) and (stuck := [*map(str, processes.orphans()), *map(str, scratch.orphans())]):
+    if not (dry_run or run) and (stuck := [*map(str, own_processes.orphans()), *map(str, scratch.orphans())]):
         problems.append(f"could not remove {', '.join(stuck)}: try again as their owner, or as root")
     found = [
         *(("process", str(pid)) for pid in ended),

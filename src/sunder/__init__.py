@@ -41,8 +41,8 @@ if TYPE_CHECKING:
     from sunder.harness.common.errors import UsageError as UsageError
     from sunder.harness.common.options import option as option
     from sunder.harness.config.fault_schedule import FaultScript as FaultScript
-    from sunder.harness.core.cluster.administrator import Maintenance as Maintenance
-    from sunder.harness.core.cluster.own_load import Now as Now
+    from sunder.harness.core.client.own_load import Now as Now
+    from sunder.harness.core.nemesis.administrator import Maintenance as Maintenance
     from sunder.harness.core.participant import Participant as Participant
     from sunder.harness.core.spec.client import Client as Client
     from sunder.harness.core.spec.client import Node as Node
@@ -116,9 +116,9 @@ PUBLIC = {
     "harness.common.options": ("option",),
     "harness.config.fault_schedule": ("FaultScript",),
     "harness.core.spec.client": ("Client", "Node"),
-    "harness.core.cluster.administrator": ("Maintenance",),
+    "harness.core.nemesis.administrator": ("Maintenance",),
     "harness.core.spec.cluster": ("Cluster",),
-    "harness.core.cluster.own_load": ("Now",),
+    "harness.core.client.own_load": ("Now",),
     "harness.core.spec.database": ("Database",),
     "harness.core.spec.fault": ("Fault",),
     "harness.core.spec.guarantees": ("Checks",),

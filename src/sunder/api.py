@@ -52,7 +52,7 @@ def run(test: Test | None, options: Mapping[str, Any], *, runs: str | Path | Non
         return execution.run(test)
     from sunder.harness.reproduce.determinism import confirm_failure
     from sunder.harness.results.recording import Recording
-    from sunder.harness.results.running import run_in_folder
+    from sunder.harness.results.run_in_folder import run_in_folder
 
     if runs is None:
         return confirm_failure(test, execution.run(test))

@@ -12,7 +12,7 @@ from timeit import repeat
 from typing import Any
 from unittest import mock
 
-from sunder.harness.core.samples import parse_metrics
+from sunder.harness.core.monitoring.samples import parse_metrics
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store.config import Config
 from sunder.store.metrics import Latencies, Metrics

@@ -9,7 +9,7 @@ import sunder
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Verdict
 from sunder.checkers.witness.damage import keep_decided
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header, Op

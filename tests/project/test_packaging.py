@@ -15,7 +15,7 @@ from unpublished import HUNT, needs_hunt, traces, traces_in
 
 from sunder.harness.campaign.repository import Checkout, Repository
 from sunder.harness.common import own_code
-from sunder.harness.common.building import git
+from sunder.harness.common.build_command import git
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.worlds.nodes.program import CODE
 from sunder.store import versions

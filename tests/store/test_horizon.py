@@ -10,7 +10,7 @@ from cluster import SECOND, Cluster
 from scenes import scene
 from simulated import NODES, Scene
 
-from sunder.harness.core.samples import parse_metrics
+from sunder.harness.core.monitoring.samples import parse_metrics
 from sunder.nemeses.fault import Kill, PowerLoss, Restart, Skew
 
 

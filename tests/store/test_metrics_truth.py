@@ -7,7 +7,7 @@ from cluster import SECOND
 from scenes import scene
 from simulated import NODES, Scene
 
-from sunder.harness.core.samples import parse_metrics
+from sunder.harness.core.monitoring.samples import parse_metrics
 from sunder.nemeses.fault import HealPartition, Kill, Partition, Restart
 from sunder.store import versions
 from sunder.store.exchange import SLICE

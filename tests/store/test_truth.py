@@ -6,7 +6,7 @@ import pytest
 from cluster import SECOND, Cluster
 from fault_plans import plan
 
-from sunder.harness.core.samples import parse_metrics
+from sunder.harness.core.monitoring.samples import parse_metrics
 from sunder.harness.core.spec.transport import Refused, Silence
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.machine.draws import Draws

@@ -1,8 +1,8 @@
 """Runs single phases at the end of a run."""
 
-from sunder.harness.core.rounds import final_reads, recovery
-from sunder.harness.core.rounds.comparisons import Comparisons
-from sunder.harness.core.rounds.watcher import Watcher
+from sunder.harness.core.ending import final_reads, recovery
+from sunder.harness.core.replicas.comparisons import Comparisons
+from sunder.harness.core.replicas.watcher import Watcher
 
 
 def open_watcher(session):

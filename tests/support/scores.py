@@ -16,7 +16,7 @@ from other_process import run_each
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.common.own_code import TOP
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 from sunder.harness.config.configuration import resolve
 from sunder.harness.planted_bugs.apply import PlantedBug
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS

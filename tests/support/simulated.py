@@ -5,7 +5,7 @@ from typing import Any, Self
 
 from cluster import Cluster
 
-from sunder.harness.databases.dynamo.invariants.watcher import StoreWatcher
+from sunder.harness.databases.dynamo.invariants.monitor import StoreWatcher
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.store import messages
 from sunder.store.config import Config

@@ -17,7 +17,7 @@ import msgspec
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.databases.dynamo.invariants.watcher import StoreWatcher
+from sunder.harness.databases.dynamo.invariants.monitor import StoreWatcher
 from sunder.harness.databases.dynamo.probe import BUCKET
 from sunder.harness.reproduce.executor import Task
 from sunder.store import versions

@@ -11,7 +11,7 @@ from sunder.checkers.obligations import obligations
 from sunder.checkers.running import check_all
 from sunder.databases import Dynamo
 from sunder.harness.config.plugins import register_test
-from sunder.harness.core.keys import can_retire, choose_lifetime
+from sunder.harness.core.keys.keys import can_retire, choose_lifetime
 from sunder.harness.core.spec.declaration import list_workloads
 from sunder.harness.core.spec.guarantees import collect
 from sunder.harness.core.spec.validation import find_problems

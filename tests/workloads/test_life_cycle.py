@@ -8,9 +8,9 @@ from building import open_cluster
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.harness.core import smoke_test
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.spec import guarantees
+from sunder.harness.core.trials import smoke_test
 from sunder.history.generator import Ask
 from sunder.workloads import LOCK, SET, WORKLOADS
 from sunder.workloads.workload import Options

@@ -10,7 +10,7 @@ from stat import S_IMODE, S_IRWXU
 
 from msgspec.structs import replace
 
-from sunder.harness.campaign.cluster.needs import ListNeeds, Needs, ShortRun
+from sunder.harness.campaign.cluster.requirements import ListNeeds, Needs, ShortRun
 from sunder.harness.common import scratch
 from sunder.harness.config import plugins
 from sunder.harness.config.settings import Settings

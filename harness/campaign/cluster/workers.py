@@ -14,9 +14,9 @@ from uuid import uuid4
 
 from msgspec.structs import replace
 
-from sunder.harness.campaign.cluster import remote
+from sunder.harness.campaign.cluster import worker_side
 from sunder.harness.campaign.cluster.bundle import Bundle
-from sunder.harness.campaign.cluster.needs import CheckMachine, Needs, ShortRun
+from sunder.harness.campaign.cluster.requirements import CheckMachine, Needs, ShortRun
 from sunder.harness.common import limits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common.packages import make_install_command
@@ -152,7 +152,7 @@ class Cluster:
             there: dict[str, int] = self.client.nthreads()
             new = [each for each in there if each not in self.machines]
             versions: dict[str, object] = (
-                self.client.run(remote.describe_sunder, workers=new, on_error="return") if new else {}
+                self.client.run(worker_side.describe_sunder, workers=new, on_error="return") if new else {}
             )
         except OSError, CancelledError:
             self.machines = {}
@@ -167,8 +167,10 @@ class Cluster:
                 continue
             machine = self.machines[address] = Machine(address)
             machine.threads = [RemoteWorker(self, machine) for _ in range(there[address])]
-            if version != remote.describe_sunder():  # it could give other results
-                self.refuse(machine, f"runs {version}, but this campaign runs {remote.describe_sunder()}")
+            if version != worker_side.describe_sunder():  # it could give other results
+                self.refuse(
+                    machine, f"runs {version}, but this campaign runs {worker_side.describe_sunder()}"
+                )
         self._listed = time.monotonic()
 
     def has(self, machine: Machine) -> bool:
@@ -239,7 +241,7 @@ class RemoteWorker:
                 return STOPPED if is_late() else NotRun.REFUSED
             files = self._pack(folder := Path(task.folder))
             reply = call.run(task, build.planted_bug, files)
-        except remote.CopyIsGone:
+        except worker_side.CopyIsGone:
             if self.host.copies.get(build.stamp) is call.copy:
                 self.host.copies.pop(build.stamp, None)
         except _Interrupted:
@@ -253,14 +255,14 @@ class RemoteWorker:
 
     def _pack(self, folder: Path) -> bytes:
         with self.cluster.folders:
-            return remote.pack(folder, remote.list_files(folder))
+            return worker_side.pack(folder, worker_side.list_files(folder))
 
-    def _unpack(self, reply: remote.Reply, folder: Path) -> Any:
+    def _unpack(self, reply: worker_side.Reply, folder: Path) -> Any:
         try:
             with self.cluster.folders:
                 for name in reply.deleted:
                     (folder / name).unlink(missing_ok=True)
-                remote.unpack(reply.written, folder)
+                worker_side.unpack(reply.written, folder)
                 correct_reports(folder, [reply.folder])
         except OSError as problem:
             raise MachineProblem(
@@ -304,7 +306,7 @@ class _Call:
 
     def _send(self) -> None:
         client, copy, there = self.cluster.client, self.copy, [self.host.address]
-        copy.lease = copy.lease or client.submit(remote.create_copy, copy.name, workers=there)
+        copy.lease = copy.lease or client.submit(worker_side.create_copy, copy.name, workers=there)
         self._wait(copy.lease, None)
         if copy.lease.status == "error":
             raise copy.lease.exception()
@@ -315,7 +317,7 @@ class _Call:
                         raise _Interrupted
                     chunk, is_last = content.read(CHUNK_BYTES), offset + CHUNK_BYTES >= size
                     client.run(
-                        remote.receive, copy.name, copy.archives, offset, chunk, is_last, workers=there
+                        worker_side.receive, copy.name, copy.archives, offset, chunk, is_last, workers=there
                     )
             copy.archives += 1
 
@@ -323,7 +325,7 @@ class _Call:
         """Says why the worker would give other results than this machine, or returns ""."""
 
         def ask(task: Task) -> str:
-            answer = self.run(task, None, remote.pack(Path(), ())).answer
+            answer = self.run(task, None, worker_side.pack(Path(), ())).answer
             return answer.message if isinstance(answer, NoAnswer) else answer
 
         needs, short_run = self.needs, ShortRun(settings=settings)
@@ -339,10 +341,12 @@ class _Call:
             )
         )
 
-    def run(self, task: Task, planted_bug: str | None, files: bytes) -> remote.Reply:
+    def run(self, task: Task, planted_bug: str | None, files: bytes) -> worker_side.Reply:
         build = replace(self.bundle.build, planted_bug=planted_bug)
-        order = remote.Order(uuid4().hex, self.copy.name, self.copy.archives, task, build, self.needs, files)
-        future = self.cluster.client.submit(remote.run, order, workers=[self.host.address], pure=False)
+        order = worker_side.Order(
+            uuid4().hex, self.copy.name, self.copy.archives, task, build, self.needs, files
+        )
+        future = self.cluster.client.submit(worker_side.run, order, workers=[self.host.address], pure=False)
         try:
             # If the worker is lost while it sends its reply, `result` waits until the future is released.
             self._wait(reply := limits.start_thread(future.result), order)
@@ -350,7 +354,7 @@ class _Call:
         finally:
             future.release()
 
-    def _wait(self, future: Any, order: remote.Order | None) -> None:
+    def _wait(self, future: Any, order: worker_side.Order | None) -> None:
         """Waits until a future is done. If it is late, an `order` is stopped, and gets some time to save its run."""
         end = None
         while self.cluster.has(self.host) and (end is None or time.monotonic() < end):
@@ -360,7 +364,7 @@ class _Call:
                 if order is None:
                     break
                 end = time.monotonic() + STOP_SECONDS
-                self.cluster.client.run(remote.stop, order.copy, order.name, workers=[self.host.address])
+                self.cluster.client.run(worker_side.stop, order.copy, order.name, workers=[self.host.address])
             time.sleep(POLL_SECONDS)
         raise _Interrupted
 

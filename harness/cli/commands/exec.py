@@ -15,7 +15,7 @@ import click
 from msgspec.structs import replace
 
 from sunder.harness.cli.options import count_option, option, with_debugger, with_workers, writing
-from sunder.harness.common import exits, masking, processes, progress, scratch, screen
+from sunder.harness.common import exits, masking, own_processes, progress, scratch, screen
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError, positive_seconds
 from sunder.harness.reproduce import debuggers
@@ -79,7 +79,7 @@ def exec_(
     except ValueError as problem:
         raise UsageError(f"--date cannot be {date!r}: {problem}") from None
     start = single_command.plan(words, date, positive_seconds("--timeout", timeout))
-    workers = workers or min(processes.count_cores(), processes.count_fitting(MEMORY_MB))
+    workers = workers or min(own_processes.count_cores(), own_processes.count_fitting(MEMORY_MB))
     attempts = Attempts(start, range(seed, seed + seeds), workers)
     session = debuggers.plan_session(script, listen, debugger)
     is_live = bool(debug or script or listen or debugger or (process and not stacks))

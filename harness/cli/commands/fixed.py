@@ -23,7 +23,7 @@ from sunder.harness.campaign.source import Source, watch_build
 from sunder.harness.cli.options import FILE, count_option, option, plugin_option, with_json, with_workers
 from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
-from sunder.harness.common.building import git, run_build
+from sunder.harness.common.build_command import git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import loading, plugins
 from sunder.harness.judging import sources

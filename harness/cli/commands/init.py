@@ -13,7 +13,7 @@ import click
 from sunder.harness.cli.installation import WHEELS, make_wheel_command, pack_sunder
 from sunder.harness.cli.options import option, writing
 from sunder.harness.common import exits, scratch, screen
-from sunder.harness.common.building import BuildFailed
+from sunder.harness.common.build_command import BuildFailed
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.project.file import TODO
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE

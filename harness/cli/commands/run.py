@@ -17,7 +17,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.cli import console
 from sunder.harness.cli.options import option, with_json, with_plugins, with_verbose
 from sunder.harness.cli.settings_options import WithSettings
-from sunder.harness.common import exits, processes, progress, screen
+from sunder.harness.common import exits, own_processes, progress, screen
 from sunder.harness.common.cpu_clock import CpuShare
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import shorten_path
@@ -42,7 +42,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.planted_bugs import apply
 from sunder.harness.results import next_steps, output
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import Interrupted, run_in_folder
+from sunder.harness.results.run_in_folder import Interrupted, run_in_folder
 from sunder.history.plural import count
 from sunder.nemeses.schedule import TimedFault
 
@@ -196,13 +196,13 @@ def wait_for(command: list[str], environment: Mapping[str, str], *, reads_termin
     # Start the child in its own process group, so that Ctrl-C reaches only this process, which passes it on to the
     # child. But only the terminal's own group can read from it, as a debugger does.
     group = None if reads_terminal else 0
-    child = subprocess.Popen(command, env=processes.child_environment(environment), process_group=group)
+    child = subprocess.Popen(command, env=own_processes.child_environment(environment), process_group=group)
 
     def pass_on(number: int, _frame: object) -> None:
         if not reads_terminal:
             child.send_signal(number)
 
-    with processes.handling({signal.SIGINT: pass_on}):
+    with own_processes.handling({signal.SIGINT: pass_on}):
         code = child.wait()
     return code if code >= 0 else exits.HARNESS_ERROR
 
@@ -247,7 +247,7 @@ def watch_run() -> Generator[Callable[[Progress], None]]:
     began: tuple[float, float] | None = None
     anomaly, alarm, is_slow = "", "", False
     share, furthest_seconds = CpuShare(), 0.0
-    with processes.interruptible(), progress.line() as show:
+    with own_processes.interruptible(), progress.line() as show:
 
         def report(state: Progress) -> None:
             nonlocal began, anomaly, alarm, is_slow, furthest_seconds

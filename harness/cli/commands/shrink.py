@@ -18,7 +18,7 @@ from sunder.harness.common.paths import shorten_path
 from sunder.harness.config.objects import make_test, read_tuning
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
-from sunder.harness.explain.run.fault_text import describe_fault
+from sunder.harness.explain.run.fault_labels import describe_fault
 from sunder.harness.judging import run_files
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.reproduce import emitting, inputs, shrinking

@@ -23,10 +23,10 @@ from sunder.harness.config.project.place import FILE
 from sunder.harness.config.registry import DEFAULTS
 from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
-from sunder.harness.core.smoke_test import list_tried
 from sunder.harness.core.spec import declaration, secrets
 from sunder.harness.core.spec.progress import Progress, Step
 from sunder.harness.core.spec.world import World
+from sunder.harness.core.trials.smoke_test import list_tried
 from sunder.harness.judging.verdicts import harness_error
 from sunder.harness.results import next_steps
 from sunder.harness.results.recording import Recording

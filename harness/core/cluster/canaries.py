@@ -10,8 +10,8 @@ from itertools import count
 
 import msgspec
 
-from sunder.harness.core.cluster.connection import Connect
-from sunder.harness.core.cluster.direct import DirectClient
+from sunder.harness.core.client.direct import DirectClient
+from sunder.harness.core.client.driver import Connect
 from sunder.harness.core.spec.cluster import find_node
 from sunder.harness.core.spec.running_world import RunningWorld, Use
 from sunder.harness.core.spec.test import Test

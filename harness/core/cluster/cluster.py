@@ -13,14 +13,14 @@ from typing import Any
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.secret_texts import name_program
 from sunder.harness.common.tasks import concurrently, from_each
+from sunder.harness.core.client.driver import DriverConnection
+from sunder.harness.core.client.streams import Streams
 from sunder.harness.core.cluster.canaries import Canaries
-from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.cluster.controls import ConnectionControl, are_wanted, prove_clients
 from sunder.harness.core.cluster.formation import Formation
 from sunder.harness.core.cluster.leaders import LATE_S, Leaders
-from sunder.harness.core.cluster.members import Members
+from sunder.harness.core.cluster.membership import Members
 from sunder.harness.core.cluster.patience import Patience
-from sunder.harness.core.cluster.streams import Streams
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.client import Client, Node, has_method
 from sunder.harness.core.spec.cluster import Cluster

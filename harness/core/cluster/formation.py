@@ -12,10 +12,10 @@ from msgspec.structs import replace
 
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.tasks import concurrently, explain_delay
-from sunder.harness.core.cluster import sockets
+from sunder.harness.core.client import sockets
+from sunder.harness.core.client.direct import MISTAKES
+from sunder.harness.core.client.driver import Connect
 from sunder.harness.core.cluster.canaries import Canaries, Canary
-from sunder.harness.core.cluster.connection import Connect
-from sunder.harness.core.cluster.direct import MISTAKES
 from sunder.harness.core.cluster.leaders import Leaders
 from sunder.harness.core.cluster.patience import CLUSTER, Patience
 from sunder.harness.core.spec.client import Node, describe, on_client

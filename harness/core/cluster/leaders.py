@@ -4,7 +4,7 @@ import asyncio
 from contextlib import aclosing, suppress
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster.connection import Connect
+from sunder.harness.core.client.driver import Connect
 from sunder.harness.core.spec.client import Node, has_leader
 from sunder.harness.core.spec.cluster import find_node
 from sunder.harness.core.spec.running_world import RunningWorld

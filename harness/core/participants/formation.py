@@ -5,7 +5,8 @@ from contextlib import asynccontextmanager
 
 import msgspec
 
-from sunder.harness.core.cluster import controls, sockets
+from sunder.harness.core.client import sockets
+from sunder.harness.core.cluster import controls
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 

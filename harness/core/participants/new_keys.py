@@ -1,8 +1,8 @@
 """Proves that the user's client can use a new key, before any key retires. Otherwise, the run keeps its first keys."""
 
-from sunder.harness.core.keys import can_retire
+from sunder.harness.core.keys.keys import can_retire
+from sunder.harness.core.keys.new_keys import explain_unusable_keys
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.rounds.new_keys import explain_unusable_keys
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.controls import Controls

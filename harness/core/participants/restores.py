@@ -2,7 +2,7 @@
 
 import msgspec
 
-from sunder.harness.core.cluster.backup import restored_canaries
+from sunder.harness.core.nemesis.backup import restored_canaries
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.history.op import BACKUP

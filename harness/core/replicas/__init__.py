@@ -1,4 +1,4 @@
-"""The sources with which the watcher (core/rounds/watcher.py) observes the replicas.
+"""The sources with which the watcher (core/replicas/watcher.py) observes the replicas.
 
 sunder uses all means that the database has. The first one follows each heal:
 
@@ -7,7 +7,7 @@ sunder uses all means that the database has. The first one follows each heal:
 | an inspector of its own   | its change log, and inspected.py | what that inspector can tell     |
 | the method `read_replica` | reads.py                         | bounds, the node and the key     |
 | the method `digest`       | digests.py, and members.py       | bounds, and the node             |
-| only ordinary reads       | core/rounds/answers.py           | only the time until answers agree |
+| only ordinary reads       | core/replicas/answers.py           | only the time until answers agree |
 
 `control.py` proves that the client's methods show single nodes. `ledger.py` tells which writes a replica lacks.
 `polls.py` keeps the replica reads for the report of a red run.
@@ -20,7 +20,7 @@ from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.promise import Promise
 from sunder.harness.core.replicas.reader import find_readable_workload
-from sunder.harness.core.replicas.reads import ReplicaInspector
+from sunder.harness.core.replicas.replica_reads import ReplicaInspector
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.harness.core.spec.inspector import Inspector

@@ -20,8 +20,8 @@ from hashlib import sha256
 
 from sunder.checkers.health.agreement import After
 from sunder.checkers.health.digests import Digest, find_arrivals
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.spec.client import has_leader
 from sunder.harness.core.spec.inspector import Lag, Source

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.cluster.connection import DriverConnection
 from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.core.spec.client import has_method
 from sunder.workloads import body

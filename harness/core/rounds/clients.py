@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from sunder.harness.core.interpreter import Interpreter
-from sunder.harness.core.rounds.service import ServiceWatch, find_patience_ns
+from sunder.harness.core.rounds.serving import ServiceWatch, find_patience_ns
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, TICK_NS, Generator, any_of, as_long_as, wait_until
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule

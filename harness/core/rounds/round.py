@@ -9,7 +9,7 @@ from abc import ABC, abstractmethod
 
 from msgspec.structs import replace
 
-from sunder.harness.core.cluster.own_load import shape_load
+from sunder.harness.core.client.own_load import shape_load
 from sunder.harness.core.rounds.clients import GRACE_NS, Clients
 from sunder.harness.core.rounds.sentinels import add_sentinels
 from sunder.harness.core.session import Session

@@ -7,9 +7,9 @@ any other operation.
 
 from msgspec.structs import replace
 
-from sunder.harness.core.keys import can_retire
+from sunder.harness.core.keys.keys import can_retire
+from sunder.harness.core.keys.reads import ask_for
 from sunder.harness.core.nemesis.effects import find_harm
-from sunder.harness.core.rounds.reads import ask_for
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import SECOND, Ask, Context, Generator, Step

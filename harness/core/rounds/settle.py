@@ -14,14 +14,14 @@ from functools import cache
 
 from sunder.checkers.dynamo.lost_writes import lacks_writes
 from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.keys import OLDER_KEYS, can_retire
+from sunder.harness.core.keys.keys import OLDER_KEYS, can_retire
+from sunder.harness.core.keys.reads import audit
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.replicas.answers import Answers, LacksWrite
+from sunder.harness.core.replicas.comparisons import Comparisons
 from sunder.harness.core.replicas.inspected import Comparison
-from sunder.harness.core.rounds.answers import Answers, LacksWrite
-from sunder.harness.core.rounds.comparisons import Comparisons
+from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.rounds.load import Load
-from sunder.harness.core.rounds.reads import audit
-from sunder.harness.core.rounds.watcher import Watcher
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_replicas
 from sunder.harness.core.spec.inspector import Moment

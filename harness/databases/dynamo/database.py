@@ -27,10 +27,10 @@ from sunder.harness.core.spec.parts import (
     Timing,
     Tolerance,
 )
-from sunder.harness.databases.dynamo import decoding, rare_branches
+from sunder.harness.databases.dynamo import contents, rare_branches
 from sunder.harness.databases.dynamo.client import DynamoClient
 from sunder.harness.databases.dynamo.inspector import DynamoInspector
-from sunder.harness.databases.dynamo.invariants.watcher import StoreWatcher
+from sunder.harness.databases.dynamo.invariants.monitor import StoreWatcher
 from sunder.harness.databases.dynamo.membership import RingOperator
 from sunder.harness.databases.dynamo.options import DynamoOptions
 from sunder.harness.databases.dynamo.probe import BUCKET
@@ -94,7 +94,7 @@ class DynamoReplication(Replication):
 
 class DynamoDiagnostics(Diagnostics):
     def decode(self, content: bytes) -> str | None:
-        return decoding.decode(content)
+        return contents.decode(content)
 
 
 class DynamoReleases(Releases):

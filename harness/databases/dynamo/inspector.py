@@ -84,7 +84,7 @@ class DynamoInspector(Inspector):
                 await self._poll_changes(probe)
 
     async def _poll_changes(self, probe: Probe) -> None:
-        """Asks for the node's latest changes, and saves them undecoded. Only a failed run decodes them (explain/life/dynamo/polls.py)."""
+        """Asks for the node's latest changes, and saves them undecoded. Only a failed run decodes them (explain/life/dynamo/)."""
         asked_ns = self._world.now_ns()
         age_ns = asked_ns - self._polled_ns.get(probe.node, 0) + OVERLAP_NS
         with suppress(Refused, Silence):

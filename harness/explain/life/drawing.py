@@ -7,8 +7,8 @@ from sunder.checkers.registers.version_graph import version_graphs
 from sunder.harness.common.wording import plain
 from sunder.harness.explain.case import Case
 from sunder.harness.explain.life import graph
-from sunder.harness.explain.life.lanes import Trail
 from sunder.harness.explain.life.mistake import Mistake
+from sunder.harness.explain.life.replica_lanes import Trail
 from sunder.harness.explain.life.rows import Rows
 from sunder.harness.explain.life_picture import Life
 from sunder.history.history import History, Malformed, TooLarge, Undecidable

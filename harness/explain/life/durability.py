@@ -8,11 +8,11 @@ from dataclasses import replace
 from itertools import islice
 
 from sunder.harness.common.wording import clock
-from sunder.harness.explain import answers, crashes
+from sunder.harness.explain import crashes, responses
 from sunder.harness.explain.case import Case, Finding, list_values
+from sunder.harness.explain.conversations import SAMPLE_MAX, name_file
 from sunder.harness.explain.life.files import COPIES_MAX, UNLINKED
 from sunder.harness.explain.life.sources.copies import Ledger, Search, find_fault_ns, list_controls
-from sunder.harness.explain.traffic import SAMPLE_MAX, name_file
 from sunder.harness.explain.values import Pattern
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
@@ -49,7 +49,7 @@ class _Copies:
         self._write = f"`{case.wording.request(write)}`"
         keys = dict.fromkeys(o.key for o in (write, *list_controls(case, write)))
         self._known = [Pattern(key, list_values([write, *case.list_writes(key)[::-1]])) for key in keys]
-        self._acknowledgement = answers.find_origin(case, write)
+        self._acknowledgement = responses.find_origin(case, write)
         self._last = ledger.period.stop - 1 if ledger.period else 0
 
     def find_in_messages(self, answer: Finding) -> Finding:

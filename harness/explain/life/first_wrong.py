@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 
 from sunder.harness.common.wording import clock, join_with_and, plain
-from sunder.harness.explain.life.lanes import Moment, Trail
+from sunder.harness.explain.life.contradictions import Wrong, list_wrong_records
 from sunder.harness.explain.life.mistake import Mistake, Place
-from sunder.harness.explain.life.records import Wrong, list_wrong_records
+from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.life.restarts import find_crash
 from sunder.harness.explain.life.suspects import Suspect, list_silent_changes, list_suspects
 from sunder.harness.explain.life.words import (

@@ -6,16 +6,16 @@ from dataclasses import replace
 from sunder.checkers.dynamo.convergence import Convergence
 from sunder.checkers.registers.sessions import Sessions
 from sunder.checkers.registry import find_checker
-from sunder.harness.explain import answers
+from sunder.harness.explain import responses
 from sunder.harness.explain.case import Case, Finding
 from sunder.harness.explain.life import durability
+from sunder.harness.explain.life.contradictions import find_wrong_item
 from sunder.harness.explain.life.drawing import draw_failure
 from sunder.harness.explain.life.dynamo.change_log import find_violation, list_differing_keys
 from sunder.harness.explain.life.first_wrong import find_first_wrong
-from sunder.harness.explain.life.lanes import NODES_MAX, Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.questions import explain_violation, find_later_mistake
-from sunder.harness.explain.life.records import find_wrong_item
+from sunder.harness.explain.life.replica_lanes import NODES_MAX, Moment, Trail
 from sunder.harness.explain.life.sources import copies, has_change_log, is_eventual
 from sunder.harness.explain.life.trails import find_trail
 from sunder.harness.explain.life.words import describe_step
@@ -33,7 +33,7 @@ def follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
     if _has_wrong_replica(case):
         search = _search_files(case, case.end_ns) if case.anomaly.checker != Convergence.name else None
         return _find_wrong_replica(case, find_trail(case, polls, search and search.ledger), search)
-    found = answers.find(case) if case.wrong else Finding(node=case.anomaly.node, at_ns=case.end_ns)
+    found = responses.find(case) if case.wrong else Finding(node=case.anomaly.node, at_ns=case.end_ns)
     if search := _search_files(case, found.at_ns):
         found = durability.find(case, search, found)
     return _add_life(case, find_trail(case, polls, search and search.ledger), found)

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from sunder.harness.common.wording import clock, plain
-from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
 from sunder.harness.explain.life.quorums import find_quorum
+from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.life.restarts import explain_restart, find_crash, list_damages
 from sunder.harness.explain.life.subject import may_be_removed
 from sunder.harness.explain.life.words import describe_moment, describe_rest

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from sunder.harness.explain.life.lanes import Moment
+from sunder.harness.explain.life.replica_lanes import Moment
 
 Place = Moment | int
 """A moment of the lanes, or the index of any event in the capture."""

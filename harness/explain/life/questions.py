@@ -17,15 +17,15 @@ from dataclasses import replace
 from itertools import chain
 
 from sunder.harness.explain.case import Case
+from sunder.harness.explain.life.delays import find_calm_ns, find_wait
 from sunder.harness.explain.life.dynamo import repairs
 from sunder.harness.explain.life.dynamo.confirmations import find_early_confirmation
-from sunder.harness.explain.life.lanes import Trail
 from sunder.harness.explain.life.losses import find_destroyed_copy, find_last_loss, find_needed_copy
 from sunder.harness.explain.life.mistake import Mistake
 from sunder.harness.explain.life.quorums import find_unstored_write, find_weak_acknowledgement
-from sunder.harness.explain.life.reads import describe_unrepaired, find_wrong_answer
+from sunder.harness.explain.life.replica_lanes import Trail
 from sunder.harness.explain.life.restarts import explain_restart, list_damages
-from sunder.harness.explain.life.waits import find_calm_ns, find_wait
+from sunder.harness.explain.life.stale_reads import describe_unrepaired, find_wrong_answer
 from sunder.harness.explain.life.words import describe_moment, describe_time, describe_writes
 from sunder.harness.explain.run.fault_spans import FaultSpan
 

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 
 from sunder.harness.common.wording import clock
-from sunder.harness.explain import answers
+from sunder.harness.explain import responses
 from sunder.harness.explain.case import Case
-from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
+from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.life.subject import may_be_removed
 from sunder.harness.explain.life.words import describe_moment
 from sunder.harness.explain.values import Pattern
@@ -79,7 +79,7 @@ def find_unstored_write(trail: Trail, case: Case) -> Iterator[Mistake]:
     if lanes.source.name == "steps" or (
         lanes.source.name == "records" and not (is_replaced or any(may_be_written))
     ):
-        for origin in filter(None, [answers.find_origin(case, write)]):
+        for origin in filter(None, [responses.find_origin(case, write)]):
             answer = case.events[origin.answer]
             said = f"At {clock(answer.at_ns)}, {answer.node} acknowledges {name}, which no node ever writes to its disk."
             yield Mistake(

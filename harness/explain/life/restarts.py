@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from sunder.checkers.dynamo.restarts import SYNC_NS
 from sunder.harness.common.wording import clock
 from sunder.harness.explain.life import saving
-from sunder.harness.explain.life.lanes import Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
+from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.history.history import NEVER
 

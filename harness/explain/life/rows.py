@@ -6,8 +6,8 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from sunder.harness.common.wording import join_items, plain
-from sunder.harness.explain.life.lanes import Held, Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
+from sunder.harness.explain.life.replica_lanes import Held, Moment, Trail
 from sunder.harness.explain.life.subject import list_shown
 from sunder.harness.explain.life.words import describe_step
 from sunder.harness.explain.life_picture import Copy, Row

@@ -6,7 +6,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from sunder.harness.explain.life.files import Files, Span
-from sunder.harness.explain.life.lanes import Lanes, Moment, Trail
+from sunder.harness.explain.life.replica_lanes import Lanes, Moment, Trail
 from sunder.harness.explain.life_picture import Copy
 from sunder.harness.worlds.simulator.disk import DIRECTORY
 from sunder.history.capture import Event

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from sunder.harness.common.wording import clock, plain
-from sunder.harness.explain.life.lanes import Moment, Trail
+from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.life.restarts import find_crash
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.harness.explain.values import Pattern

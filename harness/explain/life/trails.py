@@ -6,7 +6,7 @@ from dataclasses import replace
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.harness.explain.case import Case
 from sunder.harness.explain.life.dynamo.change_log import list_differing_keys
-from sunder.harness.explain.life.lanes import Lanes, Trail
+from sunder.harness.explain.life.replica_lanes import Lanes, Trail
 from sunder.harness.explain.life.saving import list_durable_copies
 from sunder.harness.explain.life.sources import choose_source
 from sunder.harness.explain.life.sources.copies import Ledger

@@ -5,7 +5,7 @@ from itertools import islice
 from typing import assert_never
 
 from sunder.harness.common.wording import clock, join_items, plain
-from sunder.harness.explain.life.lanes import Moment, Trail
+from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.life_picture import Copy
 from sunder.history.history import NEVER
 

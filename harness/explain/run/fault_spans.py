@@ -8,7 +8,7 @@ import msgspec
 
 from sunder.checkers.health.faults import ONLY_KILLED, faults_without_effect
 from sunder.harness.common.wording import cut, duration, integer, plain, seconds
-from sunder.harness.explain.run.fault_text import describe_fault, format_signed, read_fault
+from sunder.harness.explain.run.fault_labels import describe_fault, format_signed, read_fault
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS
 from sunder.history.values import as_mapping

@@ -32,7 +32,7 @@ from typing import (
 import msgspec
 
 from sunder.harness.plugins.api import cases
-from sunder.harness.plugins.api.drawing import Choices
+from sunder.harness.plugins.api.case_draws import Choices
 from sunder.workloads.marks import Source
 
 INTEGERS = (0, 0, 1, 1, 1, 2, 2, 3, 5, 10, -1, -1, -2, 2**31 - 1, 2**31, -(2**31), 2**63 - 1, -(2**63))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.plugins.api.arguments import NoEarlierAnswer, find_earlier, record_answer
 from sunder.harness.plugins.api.cases import CASE, Answer, Answers, Call, Case, Pace, SerialRun, Step
 from sunder.harness.plugins.api.signatures import build_arguments

@@ -53,9 +53,16 @@ from sunder.harness.plugins.api.cases import (
     name_error,
     show,
 )
-from sunder.harness.plugins.api.effects import Effects
 from sunder.harness.plugins.api.serial import Comparison, Failure, Seen, Specification
-from sunder.harness.plugins.api.variation import MISSING, RELATIVE, Leaf, Raised, list_scalars, name_field
+from sunder.harness.plugins.api.varying_fields import (
+    MISSING,
+    RELATIVE,
+    Leaf,
+    Raised,
+    list_scalars,
+    name_field,
+)
+from sunder.harness.plugins.api.write_effects import Effects
 from sunder.history import plural
 from sunder.history.errors import classify_text
 from sunder.history.history import History, Operation, Undecidable
@@ -128,7 +135,7 @@ class Api(Checker):
 
     @classmethod
     def describe(cls, verdict: Verdict) -> dict[str, str]:
-        from sunder.harness.plugins.api.report import describe_api
+        from sunder.harness.plugins.api.report_section import describe_api
 
         return {"API": describe_api(verdict)}
 

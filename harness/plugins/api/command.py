@@ -23,7 +23,7 @@ from sunder.harness.judging.result import Result
 from sunder.harness.plugins.api import reference as differences
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import Interrupted, run_in_folder
+from sunder.harness.results.run_in_folder import Interrupted, run_in_folder
 from sunder.history import plural
 from sunder.nemeses.schedule import Schedule
 

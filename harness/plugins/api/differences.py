@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any, cast
 
 from sunder.harness.plugins.api.cases import Case, SerialRun, name_error
-from sunder.harness.plugins.api.variation import MISSING, Leaf, Raised, Variation, name_field
+from sunder.harness.plugins.api.varying_fields import MISSING, Leaf, Raised, Variation, name_field
 
 OBLIGATION = "difference"
 

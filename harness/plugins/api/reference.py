@@ -11,10 +11,10 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.result import Result
 from sunder.harness.plugins.api.accepted import format_reasons, read_reasons
+from sunder.harness.plugins.api.case_draws import draw_serial_case
 from sunder.harness.plugins.api.cases import CASE, Answer, Case, SerialRun
 from sunder.harness.plugins.api.checker import read_cases
 from sunder.harness.plugins.api.differences import OBLIGATION
-from sunder.harness.plugins.api.drawing import draw_serial_case
 from sunder.history import plural
 from sunder.machine.draws import Draws
 from sunder.nemeses.schedule import Schedule, TimedOp

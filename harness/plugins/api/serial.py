@@ -17,7 +17,7 @@ from sunder.harness.plugins.api.cases import (
     list_orders,
     name_error,
 )
-from sunder.harness.plugins.api.variation import Leaf, Pair, Raised, Variation, list_sent_texts, may_vary
+from sunder.harness.plugins.api.varying_fields import Leaf, Pair, Raised, Variation, list_sent_texts, may_vary
 
 Order = tuple[int, ...]
 

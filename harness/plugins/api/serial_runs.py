@@ -1,7 +1,7 @@
 """The serial runs of the workload `api`: a few before the faults, and after the heal those that its cases need.
 
 A case usually needs one, because the order of its answers shows which order to try first. Only a case that this does not
-explain gets all other orders, and then repetitions that teach which fields vary (harness/plugins/api/variation.py).
+explain gets all other orders, and then repetitions that teach which fields vary (harness/plugins/api/varying_fields.py).
 At the end, single writes show their effects (effects.py).
 """
 
@@ -16,11 +16,12 @@ from typing import Any
 import msgspec
 
 from sunder.harness.core.interpreter import RETRY_NS, OwnClient, perform_all
+from sunder.harness.core.keys.reads import begin_at
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.rounds.reads import begin_at
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Timing
 from sunder.harness.plugins.api.caller import Caller, CaseRun, Shared
+from sunder.harness.plugins.api.case_draws import draw_serial_case, draw_steps
 from sunder.harness.plugins.api.cases import (
     REREAD,
     REREADS_MIN,
@@ -38,10 +39,9 @@ from sunder.harness.plugins.api.cases import (
 )
 from sunder.harness.plugins.api.checker import read_guarantee
 from sunder.harness.plugins.api.differences import list_differences
-from sunder.harness.plugins.api.drawing import draw_serial_case, draw_steps
-from sunder.harness.plugins.api.effects import Effects
 from sunder.harness.plugins.api.serial import Seen, Specification
-from sunder.harness.plugins.api.variation import list_scalars
+from sunder.harness.plugins.api.varying_fields import list_scalars
+from sunder.harness.plugins.api.write_effects import Effects
 from sunder.history.generator import Ask
 from sunder.history.op import READER, Op
 from sunder.history.recorder import Recorder

@@ -12,7 +12,7 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.plugins.api import arguments
-from sunder.harness.plugins.api.drawing import Choices, Signature
+from sunder.harness.plugins.api.case_draws import Choices, Signature
 from sunder.workloads.marks import KEY, MARK, NAMESPACE, VALUE, Source, is_operation
 
 BY_NAME = {"key": KEY, "value": VALUE, "namespace": NAMESPACE}

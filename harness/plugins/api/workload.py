@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from sunder.harness.plugins.api.accepted import list_sources, read_statements
+from sunder.harness.plugins.api.case_draws import Signature, draw_burst_case, draw_serial_case
 from sunder.harness.plugins.api.cases import CASE, REREAD, ApiGuarantee, Case, list_smaller_cases
-from sunder.harness.plugins.api.drawing import Signature, draw_burst_case, draw_serial_case
 from sunder.harness.plugins.api.signatures import find_signatures
 from sunder.history import plural
 from sunder.history.generator import Ask, Context, Generator, draws, fn, stagger

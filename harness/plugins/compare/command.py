@@ -13,13 +13,13 @@ from sunder.harness.config import plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.loading import choose_system
 from sunder.harness.config.settings import Settings
-from sunder.harness.plugins.compare import measured, plan
+from sunder.harness.plugins.compare import designs, measured
 from sunder.harness.plugins.compare.measured import summary
 from sunder.harness.plugins.compare.page import page
 from sunder.harness.plugins.compare.picture import NARROW, WIDE, picture
 from sunder.harness.results import run_folder
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import run_in_folder
+from sunder.harness.results.run_in_folder import run_in_folder
 
 PAGE = "index.html"
 PICTURES = {"picture.svg": WIDE, "picture-narrow.svg": NARROW}
@@ -44,7 +44,7 @@ def compare(names: tuple[str, ...], output: Path, seed: int) -> int:
     known = tuple(plugins.system_in(name) if name.endswith(".py") else name for name in names)
     command = shlex.join(["sunder", *running.arguments()])
     rows: list[measured.Row] = []
-    for design in plan.select_designs(known):
+    for design in designs.select_designs(known):
         rows.append(measured.row(design, _run(design, output, seed)))
         _write(rows, output, command)
         if lost := summary(rows[-1]):
@@ -75,10 +75,10 @@ def _record(settings: Settings) -> None:
         running.print_result(recording, result)
 
 
-def _run(design: plan.Design, output: Path, seed: int) -> run_folder.SavedRun | str:
+def _run(design: designs.Design, output: Path, seed: int) -> run_folder.SavedRun | str:
     """Returns the finished run of a design, or the reason why there is none. Runs the test if no saved run can be measured."""
     try:
-        settings = plan.settings(design, output, seed)
+        settings = designs.settings(design, output, seed)
         if measured.problem(measured.newest(settings)):
             _record(settings)
         return measured.newest(settings) or "the run did not finish"

@@ -13,8 +13,8 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec import declaration
 from sunder.harness.judging import run_files
 from sunder.harness.plugins.compare import measure
+from sunder.harness.plugins.compare.designs import Design
 from sunder.harness.plugins.compare.measure import Death, Partition, Unmeasured, WrongClock
-from sunder.harness.plugins.compare.plan import Design
 from sunder.harness.results import run_folder
 from sunder.history import journal, shape
 from sunder.history.history import History, Malformed

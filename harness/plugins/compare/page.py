@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from sunder.harness.judging.run_files import REPORT
+from sunder.harness.plugins.compare.designs import Design
 from sunder.harness.plugins.compare.measure import Death, Part, Partition, WrongClock
 from sunder.harness.plugins.compare.measured import Row, splits, summary
 from sunder.harness.plugins.compare.picture import NARROW, picture
-from sunder.harness.plugins.compare.plan import Design
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import command_box, document, titled_section
+from sunder.harness.results.report.widgets import command_box, document, titled_section
 from sunder.history.plural import count
 
 

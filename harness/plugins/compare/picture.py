@@ -8,7 +8,7 @@ from itertools import zip_longest
 from sunder.harness.plugins.compare.measure import Partition, Second
 from sunder.harness.plugins.compare.measured import gives_up
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import asset
+from sunder.harness.results.report.widgets import asset
 from sunder.history.plural import count
 
 WIDE, NARROW = 960, 360

@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
-from sunder.harness.plugins.kubernetes.cluster import Cluster, KubernetesProblem, Pod
+from sunder.harness.plugins.kubernetes.api_server import Cluster, KubernetesProblem, Pod
 from sunder.harness.worlds.nodes.agent import pack_agents
 from sunder.harness.worlds.nodes.agents.host import HOME, LEASE, RUN
 from sunder.harness.worlds.nodes.agents.pods import MACHINE, SERVICE_PORT

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.spec.running_world import Reply
-from sunder.harness.plugins.kubernetes.cluster import KubernetesProblem, Pod
+from sunder.harness.plugins.kubernetes.api_server import KubernetesProblem, Pod
 from sunder.harness.plugins.kubernetes.helpers import AGENTS, Helpers
 from sunder.harness.worlds.nodes.agents.host import HOME
 from sunder.harness.worlds.nodes.agents.pods import CUT, MACHINE

@@ -12,10 +12,10 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.logs.log_lines import OPERATOR
 from sunder.harness.core.spec.running_world import UNMOVABLE, Support
-from sunder.harness.plugins.kubernetes.cluster import Cluster, KubernetesProblem, Pod, open_cluster
+from sunder.harness.plugins.kubernetes.api_server import Cluster, KubernetesProblem, Pod, open_cluster
 from sunder.harness.plugins.kubernetes.helpers import CUT_S, HEAL_S, START_S, Helpers
+from sunder.harness.plugins.kubernetes.manifest import Objects
 from sunder.harness.plugins.kubernetes.node import PodNode, PodShell
-from sunder.harness.plugins.kubernetes.objects import Objects
 from sunder.harness.worlds.nodes import diagnosis
 from sunder.harness.worlds.nodes.agents.traffic import TRAIN_PORT
 from sunder.harness.worlds.nodes.lease import Tunnel

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from sunder.harness.plugins.kubernetes.objects import plural, read_manifest
+from sunder.harness.plugins.kubernetes.manifest import plural, read_manifest
 
 RULES = (
     ("", ("pods",), ("get", "list", "delete")),

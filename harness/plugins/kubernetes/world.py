@@ -55,8 +55,8 @@ class Kubernetes(RealWorld):
     )
 
     def name_nodes(self, database: Database) -> tuple[str, ...]:
-        from sunder.harness.plugins.kubernetes.cluster import names_of_pods
-        from sunder.harness.plugins.kubernetes.objects import names_in_manifest
+        from sunder.harness.plugins.kubernetes.api_server import names_of_pods
+        from sunder.harness.plugins.kubernetes.manifest import names_in_manifest
 
         if self.pods and self.manifest:
             return names_in_manifest(self.manifest, self.pods)
@@ -84,7 +84,7 @@ class Kubernetes(RealWorld):
             )
 
     def provide(self, test: Test, folder: Path) -> Provider:
-        from sunder.harness.plugins.kubernetes.cluster import open_cluster
+        from sunder.harness.plugins.kubernetes.api_server import open_cluster
         from sunder.harness.plugins.kubernetes.provider import Pods
 
         assert self.context, self

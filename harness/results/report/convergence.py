@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 from sunder.checkers.figures.convergence import Agreement
 from sunder.checkers.health.agreement import Means, Measurement, TimeOutcome
 from sunder.harness.common.wording import capitalize, cut, duration, format_seconds, join_items, seconds
-from sunder.harness.explain.life.waits import find_longest_pause
+from sunder.harness.explain.life.delays import find_longest_pause
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.results.figures import describe_time
 from sunder.harness.results.report import agreement, tiles
@@ -20,7 +20,7 @@ from sunder.harness.results.report.charts.bars import Bar, draw_bar_chart
 from sunder.harness.results.report.charts.curve import draw_curve
 from sunder.harness.results.report.heals import Heal, find_slowest, list_heals
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import (
+from sunder.harness.results.report.widgets import (
     folded,
     folded_section,
     format_message,

@@ -9,7 +9,7 @@ from sunder.checkers.health.outages import Cost, Outages
 from sunder.checkers.verdict import Verdict
 from sunder.harness.common.wording import duration
 from sunder.harness.results.report.markup import Markup, join
-from sunder.harness.results.report.parts import heading, table
+from sunder.harness.results.report.widgets import heading, table
 
 
 class Costs(msgspec.Struct, frozen=True, kw_only=True):

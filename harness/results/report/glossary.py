@@ -3,7 +3,7 @@
 import re
 
 from sunder.harness.results.report.markup import Markup
-from sunder.harness.results.report.parts import folded_section, format_message, labelled
+from sunder.harness.results.report.widgets import folded_section, format_message, labelled
 
 TERMS = {
     "alarm": "A line in a node's log that reports a crash or a broken assumption, such as a panic.",

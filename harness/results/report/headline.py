@@ -15,8 +15,8 @@ from sunder.harness.judging.result import Result
 from sunder.harness.results.report import campaign_link, tiles
 from sunder.harness.results.report.facts import DATA, list_main
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import format_facts, format_message, verdict_section
 from sunder.harness.results.report.tiles import Tile
+from sunder.harness.results.report.widgets import format_facts, format_message, verdict_section
 from sunder.history.op import Header
 from sunder.history.plural import count
 from sunder.history.values import as_mapping

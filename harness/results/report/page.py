@@ -14,7 +14,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common.wording import cut, duration, join_items
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
-from sunder.harness.core.samples import Sample
+from sunder.harness.core.monitoring.samples import Sample
 from sunder.harness.explain import explanation
 from sunder.harness.explain.case import list_lines
 from sunder.harness.explain.explanation import Evidence
@@ -28,7 +28,7 @@ from sunder.harness.results.report import (
     costs,
     glossary,
     headline,
-    progress,
+    member_progress,
     sections,
     timeline,
     why,
@@ -39,7 +39,7 @@ from sunder.harness.results.report.facts import list_details
 from sunder.harness.results.report.headline import SUBJECT_MAX
 from sunder.harness.results.report.location import locate_page
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import (
+from sunder.harness.results.report.widgets import (
     asset,
     command_box,
     document,
@@ -135,7 +135,7 @@ def render(
             history.header.families,
             () if worst else faults_not_injected(history),
             costs.cost_table(cost) if (cost := costs.read_costs(verdicts)) else None,
-            progress.chart(result.figures.members) if result.figures.members else None,
+            member_progress.chart(result.figures.members) if result.figures.members else None,
             run.shown_faults,
         ),
         **{title: folded_section(title, "", content) for title, content in own if content},

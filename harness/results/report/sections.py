@@ -16,12 +16,12 @@ from sunder.harness.common.wording import cut, duration, seconds
 from sunder.harness.config.registry import find_world
 from sunder.harness.core.logs import log_lines
 from sunder.harness.core.logs.log_lines import Line, Logs
-from sunder.harness.explain.run import fault_spans, fault_text
+from sunder.harness.explain.run import fault_labels, fault_spans
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.results.report.charts import cycle_diagram, witness_diagram
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import (
+from sunder.harness.results.report.widgets import (
     all_printable,
     folded,
     folded_section,
@@ -197,7 +197,7 @@ def _operations(teller: WitnessText, operations: Sequence[Operation], number: in
 
 
 def _request(o: Operation, teller: WitnessText) -> str:
-    return cut(fault_text.label(o) if o.process == NEMESIS else teller.request(o), OPERATION_MAX)
+    return cut(fault_labels.label(o) if o.process == NEMESIS else teller.request(o), OPERATION_MAX)
 
 
 def operation_summary(o: Operation, teller: WitnessText) -> str:

@@ -9,7 +9,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.figures import NO_ANSWERS, describe_excused, describe_judged
 from sunder.harness.results.report.markup import Content, Markup, el
-from sunder.harness.results.report.parts import icon
+from sunder.harness.results.report.widgets import icon
 from sunder.history.plural import count
 
 LOST, SIBLINGS = "Lost writes", "Unresolved siblings"

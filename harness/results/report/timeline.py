@@ -8,7 +8,7 @@ from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import client_name
 from sunder.harness.common.wording import cut, json, plain
 from sunder.harness.core.logs import log_lines
-from sunder.harness.core.samples import Sample
+from sunder.harness.core.monitoring.samples import Sample
 from sunder.harness.explain import explanation
 from sunder.harness.explain.explanation import Evidence, Explanation
 from sunder.harness.explain.run import client_operations, fault_spans, selection
@@ -16,7 +16,7 @@ from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.results.report import sections
 from sunder.harness.results.report.charts import metrics, nodes
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import titled_section
+from sunder.harness.results.report.widgets import titled_section
 from sunder.history.op import NEMESIS
 
 MARKS_MAX, VALUE_MAX = 2_000, 400

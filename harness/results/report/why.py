@@ -5,12 +5,12 @@ from collections.abc import Sequence
 from sunder.harness.common.wording import clock, cut, join_items
 from sunder.harness.core.logs import log_lines
 from sunder.harness.explain import unusual
+from sunder.harness.explain.conversations import match_words
 from sunder.harness.explain.explanation import KINDS_MAX, Explanation
 from sunder.harness.explain.story import Row
-from sunder.harness.explain.traffic import match_words
 from sunder.harness.explain.unusual import CLIENTS, Comparison
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import (
+from sunder.harness.results.report.widgets import (
     command_box,
     folded_list,
     folded_section,

@@ -8,7 +8,7 @@ from sunder.harness.explain.life_picture import Life
 from sunder.harness.results.figures import describe_writes
 from sunder.harness.results.report.charts import life_diagram
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import folded_section, heading, table
+from sunder.harness.results.report.widgets import folded_section, heading, table
 
 NAMED_SHOWN, NAMED_MAX, TEXT_MAX = 10, 200, 60
 

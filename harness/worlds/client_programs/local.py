@@ -9,7 +9,7 @@ import threading
 from collections.abc import Sequence
 from pathlib import Path
 
-from sunder.harness.common import limits, processes
+from sunder.harness.common import limits, own_processes
 from sunder.harness.common.errors import UsageError
 from sunder.harness.worlds.client_programs.protocol import LOG, START_S, Conversation
 from sunder.harness.worlds.nodes.client_processes import (
@@ -59,7 +59,7 @@ class LocalPrograms(Launcher):
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
-                env=processes.child_environment(os.environ),
+                env=own_processes.child_environment(os.environ),
                 process_group=0,
             )
             program = _Program(child, self._surroundings)

@@ -17,7 +17,7 @@ import urllib3.exceptions
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.processes import is_in_container, unique_id
+from sunder.harness.common.own_processes import is_in_container, unique_id
 from sunder.harness.worlds.containers.endpoint import find_endpoint
 from sunder.harness.worlds.containers.relay import open_relay
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken

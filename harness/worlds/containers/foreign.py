@@ -13,7 +13,7 @@ import docker.errors
 import docker.types
 
 from sunder.harness.common import limits
-from sunder.harness.common.processes import is_alive
+from sunder.harness.common.own_processes import is_alive
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.worlds.containers.engine import (
     COPY_S,

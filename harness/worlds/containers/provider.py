@@ -13,7 +13,7 @@ from typing import Any, cast
 import docker.errors
 import docker.types
 
-from sunder.harness.common import processes, scratch, screen
+from sunder.harness.common import own_processes, scratch, screen
 from sunder.harness.core.spec.database import DIRECTORY
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.core.spec.world import Check, Diagnosis
@@ -189,7 +189,7 @@ class Containers(Provider):
         # Remove the leftovers of earlier runs. If the engine cannot remove all of them, start this run anyway.
         for problem in reap_containers(client, all=False, wait_seconds=5.0).unrepaired:
             screen.note(problem)
-        processes.end_orphans(wait_seconds=0.0)
+        own_processes.end_orphans(wait_seconds=0.0)
         scratch.remove_orphans()
         self._is_clean = False
 
@@ -224,7 +224,7 @@ class Containers(Provider):
                 for each in self._clients[0].api.networks(filters={"label": OWNER_LABEL})
                 if any(pool["Subnet"] == str(subnet) for pool in each["IPAM"]["Config"])
             ]
-            retries = 1 if any(map(processes.is_alive, owners)) else retries - 1
+            retries = 1 if any(map(own_processes.is_alive, owners)) else retries - 1
             time.sleep(POLL_S)
         raise DockerProblem(
             f"The compose file has fixed addresses in {subnet}, but another network uses this range: stop that project "

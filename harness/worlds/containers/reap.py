@@ -9,7 +9,7 @@ import docker.errors
 import msgspec
 
 from sunder.harness.common import limits, scratch
-from sunder.harness.common.processes import is_alive
+from sunder.harness.common.own_processes import is_alive
 from sunder.harness.worlds.containers.compose import BUILT
 from sunder.harness.worlds.containers.engine import (
     OWNER_LABEL,

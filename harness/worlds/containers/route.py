@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 import docker.errors
 
-from sunder.harness.common import processes
+from sunder.harness.common import own_processes
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.endpoint import find_endpoint
 from sunder.harness.worlds.containers.engine import (
@@ -49,7 +49,7 @@ def find_obstacle() -> str:
 def _examine_route() -> str:
     with open_engine() as client:
         tag = image.provide_node_image(client)
-        if not processes.has_proc():
+        if not own_processes.has_proc():
             return "this machine has no /proc"
         if find_endpoint().host.startswith("ssh://"):
             return "each connection to an engine behind SSH takes long"

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 from sunder.harness.core.spec.database import Database, has_program
 from sunder.harness.core.spec.parts import Deployment, Timing
 from sunder.harness.core.spec.progress import Progress
@@ -58,17 +58,21 @@ class ContainerWorld(RealWorld):
     def add_secrets(self, test: Test) -> None:
         super().add_secrets(test)
         if file := self.find_compose_file(test.database):
-            from sunder.harness.worlds.containers import variables
+            from sunder.harness.worlds.containers import compose_variables
 
-            variables.add_secrets(file, self.read_project(test.database))
+            compose_variables.add_secrets(file, self.read_project(test.database))
 
     def list_variables(self, database: Database) -> dict[str, str]:
         if not (file := self.find_compose_file(database)):
             return {}
-        from sunder.harness.worlds.containers import variables
+        from sunder.harness.worlds.containers import compose_variables
 
         options = Deployment.of(database).variables
-        return {name: value for name, value in variables.list_variables(file).items() if name not in options}
+        return {
+            name: value
+            for name, value in compose_variables.list_variables(file).items()
+            if name not in options
+        }
 
     def choose_roles(self, database: Database) -> dict[str, str]:
         """Returns the role of each service of the compose file. Raises UsageError if the roles are not clear."""

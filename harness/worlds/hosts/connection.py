@@ -14,7 +14,7 @@ from typing import Any, cast
 
 import paramiko
 
-from sunder.harness.common import processes
+from sunder.harness.common import own_processes
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.hosts.authentication import Rejected, log_in
 from sunder.harness.worlds.hosts.host_keys import HostKeys, UntrustedKey
@@ -193,7 +193,7 @@ class _Proxy:
                 stdin=theirs.fileno(),
                 stdout=theirs.fileno(),
                 stderr=self._errors,
-                env=processes.child_environment(os.environ),
+                env=own_processes.child_environment(os.environ),
                 start_new_session=True,
             )
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.common.processes import is_alive, unique_id
+from sunder.harness.common.own_processes import is_alive, unique_id
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.hosts.shell import HostShell, on_each
 from sunder.harness.worlds.nodes.agents import host as agent

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from sunder.harness.common import scratch
 from sunder.harness.common.errors import MachineProblem
-from sunder.harness.common.processes import is_in_container
+from sunder.harness.common.own_processes import is_in_container
 from sunder.harness.core.spec.world import Check, Diagnosis
 from sunder.harness.worlds.lockstep.supports import SUPPORTS
 from sunder.harness.worlds.nodes.diagnosis import without

@@ -25,7 +25,7 @@ from sunder.harness.judging.result import Recorded
 from sunder.harness.worlds.client_programs.client import ClientProgram, list_hellos, split_command
 from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.world import ContainerWorld
-from sunder.harness.worlds.lockstep import doctor, inputs, messages, own_classes, roots, services, stalls
+from sunder.harness.worlds.lockstep import doctor, fingerprint, messages, own_classes, roots, services, stalls
 from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.history_copy import HistoryCopy
 from sunder.harness.worlds.lockstep.layers import Layers
@@ -104,8 +104,9 @@ def record(
     environment = {
         **answer.recorded.environment,
         "scheduling": world.scheduling,
-        "inputs": inputs.summarize(end) | inputs.hash_services({**job.blueprints, CLIENTS: job.client}),
-        "input_names": inputs.summarize_names(end),
+        "inputs": fingerprint.summarize(end)
+        | fingerprint.hash_services({**job.blueprints, CLIENTS: job.client}),
+        "input_names": fingerprint.summarize_names(end),
     }
     is_cut = answer.recorded.is_cut or not is_saved
     epoch_ns = to_epoch_ns(test.date)
@@ -142,7 +143,7 @@ def _ask(
         classes=classes,
         blueprints=_plan_nodes(world, test, layers, project, folders),
         client=_plan_client(test, layers),
-        variables=inputs.list_variables(),
+        variables=fingerprint.list_variables(),
         folder=os.getcwd(),
         paths=[each for each in map(os.path.abspath, sys.path) if os.path.exists(each)],
         hellos=list_hellos(),
@@ -215,7 +216,7 @@ def _plan_controller(test: Test, job: Job, shared: Path, folders: list[Path]) ->
     mounts.append(Mount(messages.FOLDER, (str(shared),), writes_through=True))
     # The command says nothing about the project, so that all projects share one checkpoint.
     paths = [each for each in job.paths if Path(each) not in folders or os.path.join(each, "sunder") in own]
-    environment = {name: value for name, value in job.variables.items() if inputs.OF_START.match(name)}
+    environment = {name: value for name, value in job.variables.items() if fingerprint.OF_START.match(name)}
     environment["PYTHONPATH"] = os.pathsep.join(paths)
     return Start(
         seed=test.seed,

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from sunder.harness.common.options import option
-from sunder.harness.common.processes import count_fitting
+from sunder.harness.common.own_processes import count_fitting
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.running_world import RunningWorld

@@ -29,11 +29,11 @@ from typing import Any, NamedTuple, cast
 
 from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.processes import signal_at_parent_exit
-from sunder.harness.core.cluster.connection import hide_messages
-from sunder.harness.core.cluster.errors import Misclassified, classify, describe_unreadable
+from sunder.harness.common.own_processes import signal_at_parent_exit
+from sunder.harness.core.client.classification import Misclassified, classify, describe_unreadable
+from sunder.harness.core.client.driver import hide_messages
 from sunder.harness.core.spec.client import Client, Node, describe
-from sunder.harness.worlds.nodes import names
+from sunder.harness.worlds.nodes import host_names
 from sunder.harness.worlds.nodes.client_processes import (
     ClientProcesses,
     Launcher,
@@ -110,7 +110,7 @@ class ForkServer(Launcher):
                 command, pass_fds=[theirs.fileno()], env={**os.environ, "PYTHONPATH": path}
             )
         with _pipe(self._control.dup()) as pipe:
-            pipe.send((*self._description, names.list_known()))
+            pipe.send((*self._description, host_names.list_known()))
 
     def start(self) -> Process:
         return self._fork()
@@ -161,7 +161,7 @@ class _Copy(Process):
 
     def send(self, message: object) -> None:
         with contextlib.suppress(OSError):
-            self._pipe.send((message, names.list_known()))
+            self._pipe.send((message, host_names.list_known()))
 
     def has_ended(self) -> bool:
         poll = select.poll()
@@ -196,7 +196,7 @@ def serve(control: int) -> None:
     for part in name.split("."):
         client = getattr(client, part)
     _import_drivers(client)
-    with names.resolving(hosts):
+    with host_names.resolving(hosts):
         _serve_clients(requests, type("Client", (client,), {**options, "__module__": module}), hosts)
 
 
@@ -231,7 +231,7 @@ def _serve_clients(requests: socket.socket, client: type[Client], hosts: dict[st
         receive = partial(_receive, pipe, hosts)
         try:
             if shared:
-                work(client, receive, shared[0], shared[1], _connect, names.Loop)
+                work(client, receive, shared[0], shared[1], _connect, host_names.Loop)
             else:
                 asyncio.run(_answer(pipe, receive, client))
         except BrokenPipeError:

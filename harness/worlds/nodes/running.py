@@ -17,7 +17,7 @@ import msgspec
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem, UsageError
-from sunder.harness.common.processes import interruptible
+from sunder.harness.common.own_processes import interruptible
 from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.spec.client import Client, Node
 from sunder.harness.core.spec.planning import FOREVER
@@ -32,7 +32,7 @@ from sunder.harness.core.spec.running_world import (
     Use,
 )
 from sunder.harness.core.spec.transport import Refused, Silence
-from sunder.harness.worlds.nodes import names, usage
+from sunder.harness.worlds.nodes import host_names, usage
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
 from sunder.harness.worlds.nodes.collection import Collection
 from sunder.harness.worlds.nodes.diagnosis import ALWAYS, select_mechanisms
@@ -325,9 +325,9 @@ class NodesWorld:
 
         Raises KeyboardInterrupt after Ctrl-C, SIGTERM or SIGHUP.
         """
-        with interruptible(), names.resolving(self.provider.names):
+        with interruptible(), host_names.resolving(self.provider.names):
             try:
-                with asyncio.Runner(loop_factory=lambda: self.loop or names.Loop()) as runner:
+                with asyncio.Runner(loop_factory=lambda: self.loop or host_names.Loop()) as runner:
                     return runner.run(self._run_and_stop(main))
             finally:
                 # `stop` frees the machines, but a second Ctrl-C may have interrupted it. So free them again.

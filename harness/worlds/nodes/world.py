@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, ClassVar
 
-from sunder.harness.common import masking, processes, scratch
+from sunder.harness.common import masking, own_processes, scratch
 from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.common.paths import list_few_files
 from sunder.harness.common.tasks import concurrently
@@ -133,7 +133,7 @@ class RealWorld(World):
             )
         if "failpoint" in test.families and self.finds_running_nodes(database):
             yield "faults at failpoints put breakpoints into the program, so sunder must start the nodes itself: leave out failpoint"
-        if "client" in test.families and not (self.moves_controller or processes.has_proc()):
+        if "client" in test.families and not (self.moves_controller or own_processes.has_proc()):
             yield "faults on clients need a controller on Linux here: leave out client"
         if not database.port:
             yield f"{name} has no port: add `port = 5432` to the class, with the port that clients use"

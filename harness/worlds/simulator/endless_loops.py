@@ -19,7 +19,7 @@ from functools import cache, partial
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
-from sunder.harness.common.processes import handling
+from sunder.harness.common.own_processes import handling
 from sunder.harness.worlds.simulator.future import Future
 from sunder.harness.worlds.simulator.loop import Blame, Gate, Handle, SimLoop
 from sunder.harness.worlds.simulator.processes import SimProcess

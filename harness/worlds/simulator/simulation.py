@@ -16,7 +16,7 @@ from typing import Any
 
 from sunder.checkers.health.resources import Usage
 from sunder.harness.common.errors import format_traceback
-from sunder.harness.common.processes import handling, interruptible
+from sunder.harness.common.own_processes import handling, interruptible
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.running_world import (
     BY_THE_DATABASE,

@@ -8,7 +8,7 @@ from pathlib import Path
 from msgspec import structs
 
 from sunder.checkers.registry import CHECKERS
-from sunder.harness.common.processes import count_fitting
+from sunder.harness.common.own_processes import count_fitting
 from sunder.harness.core.spec.database import Database
 from sunder.harness.core.spec.live_judging import is_judged_live
 from sunder.harness.core.spec.test import Test

@@ -17,7 +17,7 @@ from threading import Event
 
 import msgspec
 
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 from yields.checkouts import Side
 from yields.cpu import Counted, start_counted
 

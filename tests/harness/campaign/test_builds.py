@@ -12,9 +12,9 @@ from campaign_scenes import day, green, red, summarize
 from msgspec.structs import replace
 from tiny_projects import CALM, Project
 
-from sunder.harness.campaign import hashes, parts
+from sunder.harness.campaign import build_parts, hashes
+from sunder.harness.campaign.build_parts import BASE_OF, Part, read_part
 from sunder.harness.campaign.hashes import Builds, Identity
-from sunder.harness.campaign.parts import BASE_OF, Part, read_part
 from sunder.harness.campaign.records import Closed, Hashes, Started
 from sunder.harness.campaign.source import watch_build
 from sunder.harness.config.settings import Settings
@@ -228,7 +228,7 @@ def test_a_rebuilt_base_image_has_changed_unless_it_is_that_of_sunder(
     world.read_project.return_value = compose.Project(services={"db": {"image": "built", "build": image}})
     monkeypatch.setattr(compose, "build_images", lambda project: project)
     monkeypatch.setattr(engine, "open_engine", lambda: nullcontext(Mock(**{"api.inspect_image": inspect})))
-    first, second = (dict(parts._list_images(world, Mock(image=""))) for _ in range(2))
+    first, second = (dict(build_parts._list_images(world, Mock(image=""))) for _ in range(2))
     assert (first[f"{BASE_OF}db"] == second[f"{BASE_OF}db"]) == is_same
 
 

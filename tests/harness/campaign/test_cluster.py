@@ -18,7 +18,7 @@ from dask_machines import machines
 from tiny_projects import CALM, KILLS, Project, finish
 from waiting import wait_for
 
-from sunder.harness.campaign.cluster import needs
+from sunder.harness.campaign.cluster import requirements
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce.executor import LOST, Build, Executor, NotRun, Task
 from sunder.harness.worlds.containers.engine import open_engine
@@ -234,7 +234,7 @@ def test_a_script_brings_the_files_that_it_names_and_no_others(
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     monkeypatch.chdir(tmp_path)
-    files, _ = needs._expand(needs._follow_mentions([Path("client.py")]), runs=Path("runs"))
+    files, _ = requirements._expand(requirements._follow_mentions([Path("client.py")]), runs=Path("runs"))
     assert {os.path.relpath(each) for each in files if os.path.isfile(each)} == {*named}
 
 

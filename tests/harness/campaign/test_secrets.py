@@ -26,9 +26,10 @@ from sunder.harness.campaign.log import open_log
 from sunder.harness.campaign.records import Outcome
 from sunder.harness.campaign.repository import Repository, copy_repository
 from sunder.harness.common import masking
-from sunder.harness.common.building import BuildFailed, run_build
+from sunder.harness.common.build_command import BuildFailed, run_build
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import private_folder, samples
+from sunder.harness.core import private_folder
+from sunder.harness.core.monitoring import samples
 from sunder.harness.results import run_folder
 
 MARK = b"zq9"

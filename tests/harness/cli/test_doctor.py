@@ -9,7 +9,7 @@ from containers import node_image
 from docker_nodes import docker_engine
 
 from sunder import Docker, Lockstep
-from sunder.harness.common.processes import unique_id
+from sunder.harness.common.own_processes import unique_id
 from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
 

@@ -7,7 +7,7 @@ import pytest
 
 from sunder import Lockstep
 from sunder.harness.common import cgroups
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 from sunder.harness.judging.resource_limits import free_bytes
 
 MB = 1 << 20

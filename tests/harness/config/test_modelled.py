@@ -12,8 +12,8 @@ import sunder
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config import plugins
 from sunder.harness.config.settings import Settings
-from sunder.harness.core import smoke_test
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client.driver import DriverConnection
+from sunder.harness.core.trials import smoke_test
 from sunder.workloads import WORKLOADS
 from sunder.workloads.workload import Options
 

@@ -19,7 +19,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import trust
 from sunder.harness.planted_bugs.apply import freeze_code
-from sunder.harness.worlds.lockstep.inputs import list_variables
+from sunder.harness.worlds.lockstep.fingerprint import list_variables
 from sunder.history.journal import read_journal
 
 PROJECT = f"""\

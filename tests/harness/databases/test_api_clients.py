@@ -13,7 +13,7 @@ from containers import node_image
 import sunder
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
-from sunder.harness.plugins.api.drawing import draw_serial_case
+from sunder.harness.plugins.api.case_draws import draw_serial_case
 from sunder.harness.plugins.api.signatures import find_signatures
 
 SHORT = {"workload": "api", "world": "docker", "nemesis": "none", "time": "5s", "seed": 1}

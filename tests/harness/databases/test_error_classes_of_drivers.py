@@ -3,7 +3,7 @@
 import pytest
 from redis.exceptions import MasterDownError
 
-from sunder.harness.core.cluster.errors import classify
+from sunder.harness.core.client.classification import classify
 from sunder.harness.core.spec.client import describe
 from sunder.harness.databases import etcd, redis
 

@@ -10,7 +10,7 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.reproduce.determinism import digest
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import run_in_folder
+from sunder.harness.results.run_in_folder import run_in_folder
 from sunder.lockstep import TRACE
 from sunder.timeline.steps import evidence
 

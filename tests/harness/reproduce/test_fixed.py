@@ -19,7 +19,7 @@ from msgspec.structs import replace
 import sunder
 from sunder.checkers.obligations import Status
 from sunder.harness.campaign import hashes
-from sunder.harness.campaign.parts import read_part
+from sunder.harness.campaign.build_parts import read_part
 from sunder.harness.common import exits
 from sunder.harness.config.configuration import resolve, screen_settings
 from sunder.harness.judging.failure import list_failures

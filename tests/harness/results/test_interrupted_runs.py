@@ -9,7 +9,7 @@ import sunder
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.settings import Settings
 from sunder.harness.results.recording import Recording
-from sunder.harness.results.running import save_interrupted
+from sunder.harness.results.run_in_folder import save_interrupted
 from sunder.history.op import Op
 from sunder.history.recorder import Recorder
 from sunder.workloads import WORKLOADS

@@ -18,13 +18,13 @@ from sunder.harness.campaign.render.page import (
     tested,
     trend,
 )
+from sunder.harness.campaign.render.page.anchors import file_of, format_time
 from sunder.harness.campaign.render.page.bugs import read_witness
-from sunder.harness.campaign.render.page.links import file_of, format_time
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.results.report import glossary, lists
 from sunder.harness.results.report.location import locate_page
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import document, titled_section, top_bar, verdict_section
+from sunder.harness.results.report.widgets import document, titled_section, top_bar, verdict_section
 
 __all__ = ["file_of", "read_witness", "render", "render_preparing"]
 

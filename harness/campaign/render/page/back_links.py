@@ -5,8 +5,8 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
+from sunder.harness.campaign.render.page.anchors import file_of
 from sunder.harness.campaign.render.page.dead_links import is_page
-from sunder.harness.campaign.render.page.links import file_of
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder

@@ -13,7 +13,7 @@ from sunder.checkers.witness.explanation import witness_lines
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.records import Commit, SmallRun
 from sunder.harness.campaign.render import exports, text
-from sunder.harness.campaign.render.page.links import link_jobs, locate_report
+from sunder.harness.campaign.render.page.anchors import link_jobs, locate_report
 from sunder.harness.campaign.small_runs import TEST
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common.errors import UsageError
@@ -22,7 +22,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.failure import Failure
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import (
+from sunder.harness.results.report.widgets import (
     command_box,
     folded_list,
     format_message,

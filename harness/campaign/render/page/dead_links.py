@@ -18,7 +18,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from sunder.harness.campaign.render.page.links import file_of
+from sunder.harness.campaign.render.page.anchors import file_of
 from sunder.harness.common.run_locks import RUN_NAME
 from sunder.harness.judging import run_files
 from sunder.harness.results import run_folder

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import more
+from sunder.harness.results.report.widgets import more
 from sunder.history.plural import count
 
 PACKAGES_SHOWN = 12

@@ -8,13 +8,13 @@ from sunder.harness.campaign.entries import Entry
 from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.render import regressions, text
 from sunder.harness.campaign.render.page import planted, self_test
+from sunder.harness.campaign.render.page.anchors import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.bugs import RESUME, link_entry
-from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.regressions import link_regression
 from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
 from sunder.harness.common.wording import capitalize, join_items
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import command_box, format_message, labelled, verdict_section
+from sunder.harness.results.report.widgets import command_box, format_message, labelled, verdict_section
 from sunder.history.plural import count
 
 

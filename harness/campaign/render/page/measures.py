@@ -6,11 +6,10 @@ from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE, describe_exceptions
 from sunder.harness.campaign.records import Totals
-from sunder.harness.campaign.render.page.links import link_job, locate_jobs
+from sunder.harness.campaign.render.page.anchors import link_job, locate_jobs
 from sunder.harness.campaign.triage import Longest, Summary
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import format_message
 from sunder.harness.results.report.tiles import (
     LOST,
     SIBLINGS,
@@ -23,6 +22,7 @@ from sunder.harness.results.report.tiles import (
     make_lost_tile,
     make_siblings_tile,
 )
+from sunder.harness.results.report.widgets import format_message
 from sunder.history.plural import count
 
 MEDIAN, LONGEST, DOWNTIME = "Median convergence", "Longest convergence", "Longest outage"

@@ -10,8 +10,8 @@ import msgspec
 from sunder.harness.campaign.config import name_planted
 from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.render import exports
+from sunder.harness.campaign.render.page.anchors import file_of
 from sunder.harness.campaign.render.page.bugs import link_entry
-from sunder.harness.campaign.render.page.links import file_of
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common.wording import join_items
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS

@@ -7,7 +7,7 @@ from sunder.harness.campaign.records import Regression
 from sunder.harness.campaign.render import regressions as words
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import (
+from sunder.harness.results.report.widgets import (
     command_box,
     folded_list,
     format_message,

@@ -9,7 +9,7 @@ from sunder.harness.campaign.triage import Summary
 from sunder.harness.common.wording import capitalize
 from sunder.harness.judging import run_files
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import format_message, table
+from sunder.harness.results.report.widgets import format_message, table
 
 NAME = "self-test"
 

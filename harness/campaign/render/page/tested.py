@@ -12,8 +12,8 @@ from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.checkers.verdict import PRECEDENCE, Valid
 from sunder.harness.campaign import coverage
 from sunder.harness.campaign.records import Outcome, Sighting
+from sunder.harness.campaign.render.page.anchors import link_job, locate_report
 from sunder.harness.campaign.render.page.functions import render_unreached
-from sunder.harness.campaign.render.page.links import link_job, locate_report
 from sunder.harness.campaign.triage import Longest, Summary, count_verdicts
 from sunder.harness.common.wording import format_seconds
 from sunder.harness.reproduce.determinism import SAME
@@ -21,8 +21,8 @@ from sunder.harness.results import next_steps, run_folder
 from sunder.harness.results.report import lists
 from sunder.harness.results.report.charts.bars import Bar, draw_bar_chart
 from sunder.harness.results.report.markup import Content, Markup, el, join
-from sunder.harness.results.report.parts import folded_list, format_message, heading, labelled, table
 from sunder.harness.results.report.tiles import count_lost, count_unresolved, format_time
+from sunder.harness.results.report.widgets import folded_list, format_message, heading, labelled, table
 from sunder.history.plural import count
 
 JOBS_MAX, ROWS_SHOWN, GOALS_SHOWN = 5_000, 12, 40

@@ -7,7 +7,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.figures import CONVERGENCE, HINTS, OUTAGE, STALE_READS, describe_exceptions
 from sunder.harness.campaign.figures import SIBLINGS as MOST_SIBLINGS
 from sunder.harness.campaign.records import Totals
-from sunder.harness.campaign.render.page.links import file_of, format_time, name_commit
+from sunder.harness.campaign.render.page.anchors import file_of, format_time, name_commit
 from sunder.harness.campaign.render.page.measures import DOWNTIME, read_counts
 from sunder.harness.campaign.render.page.tested import describe_counts, fold
 from sunder.harness.campaign.triage import NOT_ENDED, Night, Summary
@@ -16,7 +16,7 @@ from sunder.harness.results.figures import describe_reads, format_share
 from sunder.harness.results.report import lists, tiles
 from sunder.harness.results.report.charts.bars import WIDTH, Bar, draw_bar_chart
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import titled_section
+from sunder.harness.results.report.widgets import titled_section
 
 RECENT, CAMPAIGNS_MAX = 30, 366
 """The charts show the recent campaigns. Wider ones, which are folded away, show at most CAMPAIGNS_MAX."""

@@ -10,7 +10,7 @@ from typing import Any, assert_never
 import msgspec
 
 from sunder.harness.databases.dynamo.backlog import PREFIX
-from sunder.harness.explain.life.lanes import EMPTY, TOMBSTONE, Moment, Record, Version
+from sunder.harness.explain.life.replica_lanes import EMPTY, TOMBSTONE, Moment, Record, Version
 from sunder.history.capture import Event
 from sunder.history.history import Operation
 from sunder.history.values import as_mapping

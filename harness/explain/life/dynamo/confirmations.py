@@ -6,10 +6,10 @@ from itertools import islice
 
 from sunder.harness.common.wording import clock
 from sunder.harness.explain.life import saving
+from sunder.harness.explain.life.dynamo.captured_messages import carries, list_messages
 from sunder.harness.explain.life.dynamo.change_log import decode, encode_key
-from sunder.harness.explain.life.dynamo.messages import carries, list_messages
-from sunder.harness.explain.life.lanes import Held, Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake
+from sunder.harness.explain.life.replica_lanes import Held, Moment, Trail
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER
 from sunder.store import messages

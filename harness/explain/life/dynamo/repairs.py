@@ -6,11 +6,11 @@ from functools import partial
 from itertools import islice, pairwise
 
 from sunder.harness.common.wording import clock, duration
+from sunder.harness.explain.life.delays import find_begin
+from sunder.harness.explain.life.dynamo.captured_messages import Sent, carries, list_messages, list_records
 from sunder.harness.explain.life.dynamo.change_log import count_token_ranges, encode_key
-from sunder.harness.explain.life.dynamo.messages import Sent, carries, list_messages, list_records
-from sunder.harness.explain.life.lanes import Held, Moment, Trail
 from sunder.harness.explain.life.mistake import Mistake, Place
-from sunder.harness.explain.life.waits import find_begin
+from sunder.harness.explain.life.replica_lanes import Held, Moment, Trail
 from sunder.history.capture import Event
 from sunder.history.plural import count
 from sunder.history.values import as_mapping

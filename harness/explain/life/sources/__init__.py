@@ -18,9 +18,9 @@ from typing import Any
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.version_graph import Graph
 from sunder.harness.explain.case import Case
-from sunder.harness.explain.life.dynamo import change_log, messages
-from sunder.harness.explain.life.dynamo.polls import read_polls
-from sunder.harness.explain.life.lanes import EMPTY, Moment, Source
+from sunder.harness.explain.life.dynamo import captured_messages, change_log
+from sunder.harness.explain.life.dynamo.recent_steps import read_polls
+from sunder.harness.explain.life.replica_lanes import EMPTY, Moment, Source
 from sunder.harness.explain.life.sources.copies import Ledger
 from sunder.harness.explain.life.sources.disk_writes import Disks
 from sunder.harness.explain.life.sources.replica_reads import list_replica_reads
@@ -71,7 +71,7 @@ def choose_source(
         encoded = change_log.encode_key(key)
         if not events:
             return read_polls(polls, encoded)
-        both = change_log.list_moments(events, encoded), messages.list_moments(events, encoded)
+        both = change_log.list_moments(events, encoded), captured_messages.list_moments(events, encoded)
         return Source("steps", merge(*both, key=lambda each: each.event or 0))
     reads, lacks = list_replica_reads(history, case.run.aside, polls, key), ""
     if events and is_eventual(history):

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from sunder.harness.common.wording import integer
 from sunder.harness.explain import payloads
 from sunder.harness.explain.case import VALUES_MAX, Case, list_values
+from sunder.harness.explain.conversations import SEARCHED_MAX
 from sunder.harness.explain.life.files import Files, Span
-from sunder.harness.explain.life.lanes import EMPTY, Moment, Record, Version
-from sunder.harness.explain.traffic import SEARCHED_MAX
+from sunder.harness.explain.life.replica_lanes import EMPTY, Moment, Record, Version
 from sunder.harness.explain.values import Pattern
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from sunder.checkers.registers.version_graph import Graph
 from sunder.harness.common.wording import plain
-from sunder.harness.explain.life.lanes import Moment, Record, Version
+from sunder.harness.explain.life.replica_lanes import Moment, Record, Version
 from sunder.harness.explain.values import find_numbers, is_whole_key
 from sunder.history.capture import Event
 from sunder.history.grouping import group_by

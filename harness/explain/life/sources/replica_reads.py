@@ -8,7 +8,7 @@ import msgspec
 
 from sunder.checkers.dynamo.restarts import OBSERVATION as STORED
 from sunder.harness.common.wording import items
-from sunder.harness.explain.life.lanes import Moment, Record, Version
+from sunder.harness.explain.life.replica_lanes import Moment, Record, Version
 from sunder.history.capture import Event
 from sunder.history.history import History, Operation
 from sunder.history.values import as_mapping

@@ -5,7 +5,7 @@ from math import ceil
 from typing import NamedTuple
 
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import chart_card, picture
+from sunder.harness.results.report.widgets import chart_card, picture
 
 WIDTH, HEIGHT = 376, 150
 """Three charts fit beside each other, and one fits on a phone."""

@@ -6,7 +6,7 @@ from sunder.checkers.health.agreement import Measurement
 from sunder.harness.common.wording import duration
 from sunder.harness.results.report.charts.bars import BOTTOM, HEIGHT, LEFT, MARGIN, TOP, WIDTH
 from sunder.harness.results.report.markup import Markup, el
-from sunder.harness.results.report.parts import chart_card, picture
+from sunder.harness.results.report.widgets import chart_card, picture
 
 
 def draw_curve(measurement: Measurement) -> Markup:

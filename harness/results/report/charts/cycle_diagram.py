@@ -11,7 +11,7 @@ from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import cut
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import picture
+from sunder.harness.results.report.widgets import picture
 from sunder.history.history import Operation
 
 DEPENDENCIES = ("ww", "wr", "rw")

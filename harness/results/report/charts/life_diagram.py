@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from sunder.harness.common.wording import clock, cut, duration
 from sunder.harness.explain.life_picture import Box, Life, Row
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import heading
+from sunder.harness.results.report.widgets import heading
 from sunder.history.plural import count
 
 BOX_WIDTH, BOX_HEIGHT, COLUMN_WIDTH, TRACK_HEIGHT = 168, 58, 208, 70

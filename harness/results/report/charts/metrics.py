@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from sunder.harness.core.samples import PERIOD_NS, Sample
+from sunder.harness.core.monitoring.samples import PERIOD_NS, Sample
 from sunder.harness.results.report.charts.nodes import OF_THE_STORE
 
 Nodes = Mapping[str, Mapping[str, float]]

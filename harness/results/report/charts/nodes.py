@@ -6,7 +6,7 @@ import msgspec
 
 from sunder.checkers.guarantees import ResourceGuarantee, guarantee_of
 from sunder.checkers.health.resources import RESOURCES, SAMPLED, list_points, read_samples
-from sunder.harness.core.samples import Sample
+from sunder.harness.core.monitoring.samples import Sample
 from sunder.history.history import History, Malformed
 from sunder.history.timeline import Timeline
 

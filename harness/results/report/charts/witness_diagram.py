@@ -16,10 +16,10 @@ from sunder.checkers.transactions import transaction
 from sunder.checkers.verdict import Anomaly
 from sunder.checkers.witness.explanation import EDGE_MEANING, FormatIds, client_name, result_text
 from sunder.harness.common.wording import cut, plain, seconds, until
-from sunder.harness.explain.run import fault_text
+from sunder.harness.explain.run import fault_labels
 from sunder.harness.explain.run.fault_spans import FAMILIES, FaultSpan
 from sunder.harness.results.report.markup import Markup, el, join
-from sunder.harness.results.report.parts import picture
+from sunder.harness.results.report.widgets import picture
 from sunder.history import plural
 from sunder.history.history import NEVER, Operation
 from sunder.history.op import NEMESIS, PROBE
@@ -148,7 +148,7 @@ def brief(o: Operation, key: Any, say: FormatIds) -> str:
     if o.f == transaction.F:
         return cut(str(transaction.read_transaction(o)), LABEL_MAX)
     if o.process == NEMESIS:
-        asked = cut(fault_text.label(o), LABEL_MAX)
+        asked = cut(fault_labels.label(o), LABEL_MAX)
     elif (o.invoke.value is None or o.f == "watch") and o.type == "ok":
         return f"{o.f} → {cut(result_text(o, key, say), LABEL_MAX)}"
     else:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from sunder.harness.common import processes
+from sunder.harness.common import own_processes
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.core import execution
 from sunder.harness.core.spec import secrets
@@ -38,7 +38,7 @@ class Inside(Docker):
 
 def main(exchange: Path) -> None:
     request = msgspec.msgpack.decode((exchange / messages.REQUEST).read_bytes(), type=messages.Request)
-    processes.act_for(request.owner)
+    own_processes.act_for(request.owner)
     os.environ.update(request.environment)
     # Clients may print too, so keep the real standard output for events.
     events = os.dup(sys.stdout.fileno())
@@ -49,7 +49,7 @@ def main(exchange: Path) -> None:
 
     threading.Thread(target=_interrupt_at_end_of_input, daemon=True).start()
     try:
-        with processes.interruptible():
+        with own_processes.interruptible():
             answer = _answer(request.job, tell)
     except UsageError as mistake:
         answer = Answer(mistake=str(mistake))

@@ -14,7 +14,7 @@ import docker.errors
 import docker.types
 import msgspec
 
-from sunder.harness.common import masking, own_code, processes, scratch, screen
+from sunder.harness.common import masking, own_code, own_processes, scratch, screen
 from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
@@ -118,7 +118,7 @@ def _ask(
 ) -> Answer:
     needs_compose = not isinstance(job, messages.Diagnose) and bool(job.nodes.project.services)
     environment = {name: value for name, value in os.environ.items() if not name.startswith(OF_THIS_MACHINE)}
-    request = messages.Request(job=job, owner=processes.unique_id(), environment=environment)
+    request = messages.Request(job=job, owner=own_processes.unique_id(), environment=environment)
     with open_engine(BUILD_S) as client, scratch.folder("controller") as exchange:
         # Only this machine can see which of its runs are dead.
         reap_containers(client, all=False, wait_seconds=5.0)
@@ -168,7 +168,7 @@ def _run_container(
             f"The engine could not start the controller ({trouble.explanation}). It must see your files and TMPDIR at the same "
             "paths: see `sunder docs macos`."
         ) from None
-    with processes.interruptible(), connection, connection.makefile("rb") as stream:
+    with own_processes.interruptible(), connection, connection.makefile("rb") as stream:
         try:
             _follow(stream, tell)
         finally:

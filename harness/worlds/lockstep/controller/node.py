@@ -19,7 +19,7 @@ from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.logs.stack_traces import select_own
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.lockstep.blueprint import Blueprint
-from sunder.harness.worlds.lockstep.controller import commands, engine, sensors, supervisor
+from sunder.harness.worlds.lockstep.controller import compose_service, node_commands, sensors, supervisor
 from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
 from sunder.harness.worlds.nodes.log_files import lost_at
@@ -42,11 +42,13 @@ class SimulatedNode(RunningNode):
         self, name: str, address: str, program: Program, blueprint: Blueprint, *, has_data: bool
     ) -> None:
         """With `has_data`, the program's directory is a disk of its own."""
-        shell, table = commands.Shell(name, blueprint.command), sensors.SimulatedProcessTable(name)
+        shell, table = node_commands.Shell(name, blueprint.command), sensors.SimulatedProcessTable(name)
         super().__init__(name, address, program, shell, table, sensors.SimulatedLogFiles(name))
         self.children = sensors.SimulatedChildren(name)
         self._blueprint, self._has_data = blueprint, has_data
-        self._restarts = engine.RestartPolicy(blueprint.restart, self.launch_now)  # it ignores `depends_on`
+        self._restarts = compose_service.RestartPolicy(
+            blueprint.restart, self.launch_now
+        )  # it ignores `depends_on`
         self.job = -1
         """The supervisor's number for the last launch."""
         self._version = ""
@@ -71,7 +73,9 @@ class SimulatedNode(RunningNode):
         else:
             own = shlex.split(declared) if isinstance(declared, str) else declared
             words = [*entrypoint, *own] if own else self._blueprint.command.words
-        engine.empty_temporary_folders(self.name, self._blueprint, self.program, has_data=self._has_data)
+        compose_service.empty_temporary_folders(
+            self.name, self._blueprint, self.program, has_data=self._has_data
+        )
         command = self._make_command(words, self.launch_environment)
         self.job, self.pid = supervisor.start(
             self.name, command, is_program=True, ends_with_first=entrypoint is not None
@@ -132,7 +136,7 @@ class SimulatedNode(RunningNode):
         if not (words := self._blueprint.health_check):
             return True
         with suppress(RemoteBroken):
-            return (await commands.run(self.name, self._make_command(words, {}), HEALTH_S)).status == 0
+            return (await node_commands.run(self.name, self._make_command(words, {}), HEALTH_S)).status == 0
         return False
 
     async def unplug(self) -> None:
@@ -169,7 +173,7 @@ class SimulatedNode(RunningNode):
 
     async def run_command(self, command: Sequence[str]) -> Reply:
         described = self._make_command(command, self.program.environment)
-        return await commands.run(self.name, described, self.program.start_seconds)
+        return await node_commands.run(self.name, described, self.program.start_seconds)
 
     async def kill_background_commands(self) -> None:
         supervisor.kill_commands(self.name)

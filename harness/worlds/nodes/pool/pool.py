@@ -33,9 +33,9 @@ import msgspec
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
-from sunder.harness.common.processes import count_cores
+from sunder.harness.common.own_processes import count_cores
 from sunder.harness.common.tasks import concurrently
-from sunder.harness.core.cluster import sockets
+from sunder.harness.core.client import sockets
 from sunder.harness.core.spec.running_world import PoolOutput, RunningWorld
 from sunder.harness.core.spec.world import ClusterView
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses, WorkerProcess

@@ -16,8 +16,8 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from sunder.harness.common.errors import UsageError, format_traceback
-from sunder.harness.core.cluster import sockets
-from sunder.harness.core.cluster.connection import NO_LEADER, POLL_S, DriverConnection
+from sunder.harness.core.client import sockets
+from sunder.harness.core.client.driver import NO_LEADER, POLL_S, DriverConnection
 from sunder.harness.core.interpreter import Backoff, Worker
 from sunder.harness.core.spec.client import Client, Node, describe
 from sunder.harness.core.spec.transport import Transport

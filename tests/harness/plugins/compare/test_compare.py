@@ -15,7 +15,7 @@ from sunder.harness.config import plugins
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
 from sunder.harness.plugins.compare import command as compare
-from sunder.harness.plugins.compare import measure, measured, plan
+from sunder.harness.plugins.compare import designs, measure, measured
 from sunder.harness.plugins.compare.measure import Death, Part, Pause, Unmeasured
 from sunder.harness.plugins.compare.measured import gives_up
 from sunder.harness.plugins.compare.page import page as render
@@ -190,13 +190,13 @@ def rows(folder: Path) -> list[measured.Row]:
     why = "the nodes did not start"
     return [
         measured.Row(
-            design=plan.DESIGNS[0],
+            design=designs.DESIGNS[0],
             run=folder / "set" / "1",
             partition=lost,
             death=why,
             clock=why,
         ),
-        measured.row(plan.Design(name="x", title="X <1>", system="x"), "install its driver"),
+        measured.row(designs.Design(name="x", title="X <1>", system="x"), "install its driver"),
     ]
 
 
@@ -229,22 +229,22 @@ def test_the_page_fits_phones_and_screens(
 
 
 def test_names_select_designs_and_other_databases() -> None:
-    assert [design.title for design in plan.select_designs(("dynamo", "etcd", "dynamo-lww"))] == [
+    assert [design.title for design in designs.select_designs(("dynamo", "etcd", "dynamo-lww"))] == [
         "Dynamo, keeps all versions",
         "Dynamo, last write wins",
         "etcd",
     ]
     with pytest.raises(UsageError, match="did you mean 'cassandra'"):
-        plan.select_designs(("casandra",))
+        designs.select_designs(("casandra",))
     with pytest.raises(UsageError) as unknown:
-        plan.select_designs(("nope",))
+        designs.select_designs(("nope",))
     assert str(unknown.value).count(" cassandra,") == 1
 
 
 def test_a_finished_run_is_made_again_only_if_its_client_changed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
+    settings = designs.settings(designs.DESIGNS[0], tmp_path, 1)
     found = Result(verdict=Valid.VALID, message="valid", seed=1, checks=())
     recording = Recording.begin(settings)
     recording.environment["plugins"] = {"database.py": "old"}
@@ -259,7 +259,7 @@ def test_a_finished_run_is_made_again_only_if_its_client_changed(
     "content", [b"", b"{[", b'{"format":"sunder-history","version":1}\n{"value":[[]]}\n']
 )
 def test_a_damaged_run_is_not_measured(name: str, content: bytes, tmp_path: Path) -> None:
-    settings = plan.settings(plan.DESIGNS[0], tmp_path, 1)
+    settings = designs.settings(designs.DESIGNS[0], tmp_path, 1)
     found = Result(verdict=Valid.VALID, message="valid", seed=1, checks=())
     recording = Recording.begin(settings)
     recording.conclude(found)

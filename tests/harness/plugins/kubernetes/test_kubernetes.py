@@ -25,8 +25,8 @@ from sunder.harness.config.build import build_test
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.cluster.custom_faults import inject_custom
-from sunder.harness.plugins.kubernetes.cluster import Cluster, open_cluster
+from sunder.harness.core.nemesis.custom_faults import inject_custom
+from sunder.harness.plugins.kubernetes.api_server import Cluster, open_cluster
 from sunder.harness.plugins.kubernetes.helpers import RUN_LABEL
 from sunder.harness.worlds.nodes.running import NodesWorld
 from sunder.history.alarms import CONTROL

@@ -12,10 +12,10 @@ import pytest
 import yaml
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.plugins.kubernetes.cluster import Cluster, KubernetesProblem
+from sunder.harness.plugins.kubernetes.api_server import Cluster, KubernetesProblem
 from sunder.harness.plugins.kubernetes.helpers import Helpers, manifest
+from sunder.harness.plugins.kubernetes.manifest import Objects, names_in_manifest
 from sunder.harness.plugins.kubernetes.node import PodNode
-from sunder.harness.plugins.kubernetes.objects import Objects, names_in_manifest
 from sunder.harness.worlds.nodes.agents import host, pods
 from sunder.harness.worlds.nodes.program import Program
 

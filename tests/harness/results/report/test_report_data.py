@@ -18,7 +18,7 @@ from sunder.harness.explain.run import client_operations, fault_spans
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.results.report.charts import witness_diagram
 from sunder.harness.results.report.page import render
-from sunder.harness.results.report.parts import asset
+from sunder.harness.results.report.widgets import asset
 from sunder.history.history import NEVER, History
 from sunder.history.op import Header, Op
 from sunder.history.text import parse

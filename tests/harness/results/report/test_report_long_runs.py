@@ -11,8 +11,8 @@ from long_runs import SECOND, Soak
 from test_report_data import unpack
 from virtual_world import VirtualWorld
 
-from sunder.harness.core import samples
 from sunder.harness.core.logs import log_lines
+from sunder.harness.core.monitoring import samples
 from sunder.harness.explain.run import selection
 from sunder.harness.results import run_folder
 from sunder.harness.results.report.charts import metrics

@@ -1,6 +1,6 @@
 """The report's charts of metrics."""
 
-from sunder.harness.core.samples import Sample
+from sunder.harness.core.monitoring.samples import Sample
 from sunder.harness.results.report.charts import metrics
 
 HALF = 500_000_000

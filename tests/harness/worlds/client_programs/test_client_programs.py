@@ -26,10 +26,10 @@ import sunder
 from sunder.checkers.models import MODELS
 from sunder.harness.config import plugins
 from sunder.harness.config.registry import DATABASES, database_of
-from sunder.harness.core import smoke_test
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.properties import properties_of
+from sunder.harness.core.trials import smoke_test
 from sunder.harness.plugins.api.accepted import read_statements
 from sunder.harness.plugins.api.signatures import find_signatures
 from sunder.harness.worlds.client_programs.protocol import Answer, interpret

@@ -24,7 +24,7 @@ from sunder.harness.worlds.containers.compose import Project
 from sunder.harness.worlds.containers.compose_run import ComposeContainers
 from sunder.harness.worlds.containers.foreign import ForeignContainers
 from sunder.harness.worlds.containers.roles import choose_roles
-from sunder.harness.worlds.nodes import names
+from sunder.harness.worlds.nodes import host_names
 from sunder.nemeses.process import Kill, PowerLoss
 from sunder.nemeses.schedule import Schedule, TimedFault
 
@@ -181,9 +181,9 @@ def test_a_schedule_with_faults_on_supporting_nodes_can_be_replayed(tmp_path: Pa
 
 
 def test_drivers_may_name_the_arguments_of_a_connection() -> None:
-    with closing(names.Loop()) as loop, socket.create_server(("127.0.0.1", 0)) as server:
+    with closing(host_names.Loop()) as loop, socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]
-        with names.resolving({"db": ["127.0.0.1"]}):
+        with host_names.resolving({"db": ["127.0.0.1"]}):
             opening = loop.create_connection(protocol_factory=asyncio.Protocol, host="db", port=port)
             loop.run_until_complete(opening)[0].close()
         loop.run_until_complete(asyncio.sleep(0))

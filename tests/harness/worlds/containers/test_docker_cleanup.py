@@ -18,7 +18,7 @@ from containers import contained, node_image, run_id
 from docker_nodes import docker_engine, held, stub_store, stub_world
 from waiting import wait_for
 
-from sunder.harness.common.processes import is_alive, unique_id
+from sunder.harness.common.own_processes import is_alive, unique_id
 from sunder.harness.worlds.containers import provider
 from sunder.harness.worlds.containers.engine import RUN_LABEL, NoEngine
 from sunder.harness.worlds.containers.reap import reap_containers, remove

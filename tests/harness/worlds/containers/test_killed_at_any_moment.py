@@ -18,7 +18,7 @@ from containers import node_image
 from docker_nodes import docker_engine, stub_world
 from waiting import wait_for
 
-from sunder.harness.common import processes, scratch
+from sunder.harness.common import own_processes, scratch
 from sunder.harness.worlds.containers.engine import KEEP_LABEL, OWNER_LABEL, RUN_LABEL, Engine
 from sunder.harness.worlds.containers.reap import reap_containers
 from sunder.history.journal import read_text
@@ -124,7 +124,7 @@ def of_the_dead(client: Engine) -> dict[str, dict[str, str]]:
     return {
         what: marks
         for what, marks in ours(client).items()
-        if KEEP_LABEL not in marks and not processes.is_alive(marks.get(OWNER_LABEL, ""))
+        if KEEP_LABEL not in marks and not own_processes.is_alive(marks.get(OWNER_LABEL, ""))
     }
 
 
@@ -201,7 +201,7 @@ def test_the_next_run_removes_what_a_killed_harness_left(
             # The new run has sent signals to the old processes, but has not waited until they end.
             wait_for(lambda: not victim.family())
         # Does the same as `sunder reap`, but leaves containers that should keep running.
-        processes.end_orphans()
+        own_processes.end_orphans()
         reap_containers(client, all=False)
         scratch.remove_orphans()
         after = ours(client)

@@ -16,7 +16,7 @@ from containers import needs_compose, node_image
 from docker_nodes import docker_engine
 from waiting import wait_for
 
-from sunder.harness.common import processes
+from sunder.harness.common import own_processes
 from sunder.harness.config import plugins
 from sunder.harness.worlds.containers import image
 from sunder.harness.worlds.containers.controller import outside
@@ -69,14 +69,14 @@ def test_planted_bugs_checks_and_campaigns_need_no_proc(tmp_path: Path) -> None:
 
 
 def test_without_proc_a_living_process_never_seems_dead(monkeypatch: pytest.MonkeyPatch) -> None:
-    with_proc = processes.unique_id()
+    with_proc = own_processes.unique_id()
     with monkeypatch.context() as patch, subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
-        patch.setattr(processes, "has_proc", lambda: False)
-        without = processes.unique_id(child.pid)
-        assert processes.is_alive(without) and processes.is_alive(with_proc)
+        patch.setattr(own_processes, "has_proc", lambda: False)
+        without = own_processes.unique_id(child.pid)
+        assert own_processes.is_alive(without) and own_processes.is_alive(with_proc)
         child.communicate()
-        assert not processes.is_alive(without)
-    assert processes.is_alive(without)  # a process with /proc may be on another machine
+        assert not own_processes.is_alive(without)
+    assert own_processes.is_alive(without)  # a process with /proc may be on another machine
 
 
 def test_images_get_packages_for_the_engine(monkeypatch: pytest.MonkeyPatch) -> None:

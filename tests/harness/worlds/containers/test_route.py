@@ -4,7 +4,7 @@ import pytest
 from containers import node_image
 from docker_nodes import docker_engine
 
-from sunder.harness.common.processes import unique_id
+from sunder.harness.common.own_processes import unique_id
 from sunder.harness.worlds.containers import route
 from sunder.harness.worlds.containers.engine import OWNER_LABEL
 

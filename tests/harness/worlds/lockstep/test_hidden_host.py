@@ -119,7 +119,7 @@ def test_a_socket_beside_a_mount_is_out_of_reach(tmp_path: Path) -> None:
 
 HASHES = """
 import gc
-from sunder.harness.worlds.lockstep.controller.hashes import hide_addresses
+from sunder.harness.worlds.lockstep.controller.set_order import hide_addresses
 
 class Key: ...
 

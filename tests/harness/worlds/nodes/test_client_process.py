@@ -14,7 +14,7 @@ from containers import node_image
 from waiting import wait_for
 
 import sunder
-from sunder.harness.core.cluster.connection import DriverConnection
+from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.worlds.nodes.forked_clients import fork_clients
 from sunder.history.generator import draws
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ResumeClients, random_fault

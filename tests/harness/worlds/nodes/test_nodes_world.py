@@ -270,7 +270,7 @@ def test_a_long_wait_is_explained_once(
 
 
 def test_a_forgotten_stream_does_not_hang_the_end_of_a_run_if_warnings_are_errors() -> None:
-    program = """import asyncio, signal, socket; from sunder.harness.worlds.nodes.names import Loop
+    program = """import asyncio, signal, socket; from sunder.harness.worlds.nodes.host_names import Loop
 ours, theirs = socket.socketpair(); signal.alarm(60)
 with asyncio.Runner(loop_factory=Loop) as runner: streams = runner.run(asyncio.open_connection(sock=ours))"""
     ended = python("-W", "error", "-c", program, at=ROOT)

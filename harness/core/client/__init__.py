@@ -1,0 +1,1 @@
+"""Calls the user's `sunder.Client`, and checks what it returns and raises. Start with `driver.py`."""

@@ -1,0 +1,1 @@
+"""Judges a run while it lasts, and stops it at its first failure."""
