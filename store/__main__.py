@@ -9,7 +9,7 @@ from typing import Never
 
 import msgspec
 
-from sunder.store.config import NAME_RULE, Config, is_name
+from .config import NAME_RULE, Config, is_name
 
 MISTAKE = 254
 """Exit status for mistakes that the user can correct."""
@@ -63,7 +63,7 @@ def load(path: str) -> Config:
 
 def mistakes(config: Config) -> Iterator[str]:  # noqa: PLR0912  a flat list of independent rules
     """Yields a message for each invalid setting."""
-    from sunder.store.server.peers import split_address  # noqa: PLC0415  # slow to import, see main
+    from .server.peers import split_address  # noqa: PLC0415  # slow to import, see main
 
     if config.node not in config.peers:
         yield f"`peers` must include this node, {config.node!r}"
@@ -104,7 +104,7 @@ def main() -> None:
         print(msgspec.json.format(msgspec.json.encode(EXAMPLE), indent=2).decode())
         return
     # Imported here, because the import is slow and is needed only to start the node.
-    from sunder.store.server import disk, process  # noqa: PLC0415
+    from .server import disk, process  # noqa: PLC0415
 
     config = load(arguments.config)
     try:

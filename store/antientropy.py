@@ -10,15 +10,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
-from sunder.store import exchange, messages
-from sunder.store.exchange import SLICE_PAUSE_NS, Failed
-from sunder.store.knobs import Knob
-from sunder.store.merkle import TokenRange
-from sunder.store.reconcile import reconcile
-from sunder.store.timing import Sleeper, start_task, vary_interval
+from . import exchange, messages
+from .exchange import SLICE_PAUSE_NS, Failed
+from .knobs import Knob
+from .merkle import TokenRange
+from .reconcile import reconcile
+from .timing import Sleeper, start_task, vary_interval
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 RANGES_MAX: Annotated[int, Knob(4, 4_096)] = 4_096
 """Maximum number of Merkle roots in one message."""

@@ -17,17 +17,17 @@ from urllib.parse import unquote_to_bytes
 import httptools
 import msgspec
 
-from sunder.store import expiry, versions
-from sunder.store.changes import Query
-from sunder.store.coordinator import Quorum, QuorumFailed
-from sunder.store.invariants import Acknowledged, Answered, Failed
-from sunder.store.membership import NotNow
-from sunder.store.messages import Request
-from sunder.store.ring import token
-from sunder.store.versions import BadContext, Entry, Record
+from . import expiry, versions
+from .changes import Query
+from .coordinator import Quorum, QuorumFailed
+from .invariants import Acknowledged, Answered, Failed
+from .membership import NotNow
+from .messages import Request
+from .ring import token
+from .versions import BadContext, Entry, Record
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 TTL_SECONDS_MAX = 100_000_000
 HEAD_BYTES_MAX = 16_384

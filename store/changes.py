@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
-from sunder.store import versions
-from sunder.store.steps import Cause, Changed, Counted, HintDropped, HintStored, Merged, Source, Step
-from sunder.store.versions import EMPTY, Record
+from . import versions
+from .steps import Cause, Changed, Counted, HintDropped, HintStored, Merged, Source, Step
+from .versions import EMPTY, Record
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 BYTES_MAX = 2 << 20
 """The memory for all changes, and that for all other steps. The oldest ones are forgotten first."""

@@ -11,16 +11,16 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
-from sunder.store.frames import Reader
-from sunder.store.invariants import DiskChecked
-from sunder.store.knobs import Knob
-from sunder.store.log import MERGE, Segment
-from sunder.store.pages import pages
-from sunder.store.runtime import DiskError
-from sunder.store.timing import Sleeper, vary_interval
+from .frames import Reader
+from .invariants import DiskChecked
+from .knobs import Knob
+from .log import MERGE, Segment
+from .pages import pages
+from .runtime import DiskError
+from .timing import Sleeper, vary_interval
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 SLICE_BYTES: Annotated[int, Knob(256, 64 << 10)] = 64 << 10
 

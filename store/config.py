@@ -7,8 +7,8 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from sunder.store.knobs import Knob
-from sunder.store.merkle import HASH_VERSION
+from .knobs import Knob
+from .merkle import HASH_VERSION
 
 NAME_RULE = "letters, digits, `.`, `_` and `-`, at most 64 of them"
 

@@ -11,17 +11,17 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from sunder.store import versions
-from sunder.store.config import Bucket, Config, ReadRepair
-from sunder.store.invariants import ClockShortened
-from sunder.store.read import Read
-from sunder.store.ring import token
-from sunder.store.runtime import Future
-from sunder.store.versions import EMPTY, Entry, Record
-from sunder.store.write import Write
+from . import versions
+from .config import Bucket, Config, ReadRepair
+from .invariants import ClockShortened
+from .read import Read
+from .ring import token
+from .runtime import Future
+from .versions import EMPTY, Entry, Record
+from .write import Write
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 _MISSING = {"responders": "replicas", "primaries": "home replicas", "repair": "repaired replicas"}
 

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from sunder.store.knobs import Knob
-from sunder.store.log import LIFE
-from sunder.store.replica import pack_payload, unpack_payload
-from sunder.store.versions import Entry
+from .knobs import Knob
+from .log import LIFE
+from .replica import pack_payload, unpack_payload
+from .versions import Entry
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 EPOCH_BITS: Annotated[int, Knob(1, 24)] = 24
 LIFE_BITS = 40

@@ -27,15 +27,15 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from sunder.store import messages
-from sunder.store.log import ERA
-from sunder.store.replica import pack_payload, unpack_payload
-from sunder.store.ring import token
-from sunder.store.runtime import Future
-from sunder.store.timing import when
+from . import messages
+from .log import ERA
+from .replica import pack_payload, unpack_payload
+from .ring import token
+from .runtime import Future
+from .timing import when
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 
 class Eras:

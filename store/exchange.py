@@ -21,17 +21,17 @@ from typing import TYPE_CHECKING, Annotated, Any, TypeVar
 
 import msgspec
 
-from sunder.store import messages
-from sunder.store.knobs import Knob
-from sunder.store.merkle import WHOLE, TokenRange
-from sunder.store.quorum import Gather
-from sunder.store.ring import token
-from sunder.store.runtime import Future, Runtime
-from sunder.store.steps import Source
-from sunder.store.timing import when
+from . import messages
+from .knobs import Knob
+from .merkle import WHOLE, TokenRange
+from .quorum import Gather
+from .ring import token
+from .runtime import Future, Runtime
+from .steps import Source
+from .timing import when
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 Reply = TypeVar("Reply")
 

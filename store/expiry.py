@@ -7,10 +7,10 @@ The first primary replica that is up writes the tombstone.
 
 from __future__ import annotations
 
-from sunder.store import versions
-from sunder.store.coordinator import Coordinator, QuorumFailed
-from sunder.store.runtime import Clock
-from sunder.store.versions import Record, Version
+from . import versions
+from .coordinator import Coordinator, QuorumFailed
+from .runtime import Clock
+from .versions import Record, Version
 
 SECOND = 1_000_000_000
 

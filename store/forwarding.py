@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from sunder.store import messages
-from sunder.store.api import Problem, Request, encode_error
-from sunder.store.coordinator import Place, Quorum
-from sunder.store.messages import Forward, ForwardDone
-from sunder.store.quorum import Gather, ping
+from . import messages
+from .api import Problem, Request, encode_error
+from .coordinator import Place, Quorum
+from .messages import Forward, ForwardDone
+from .quorum import Gather, ping
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 
 class Forwarding:

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from sunder.store.runtime import Disk, DiskError
+from .runtime import Disk, DiskError
 
 MAGIC = b"\x53\xd7"
 _HEAD = struct.Struct(">2sII")

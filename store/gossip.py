@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from sunder.store import messages
-from sunder.store.timing import vary_interval
+from . import messages
+from .timing import vary_interval
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 
 class Gossip:

@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING
 
 from xxhash import xxh3_64_intdigest
 
-from sunder.store.log import AGE
-from sunder.store.replica import pack_payload, unpack_payload
+from .log import AGE
+from .replica import pack_payload, unpack_payload
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 _STAMP = struct.Struct(">qqQ")
 

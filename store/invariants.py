@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
-from sunder.store.messages import Request
-from sunder.store.versions import Entry, Record
+from .messages import Request
+from .versions import Entry, Record
 
 
 class Invariant(msgspec.Struct, frozen=True, gc=False):

@@ -32,12 +32,12 @@ from typing import TYPE_CHECKING, Annotated
 
 import msgspec
 
-from sunder.store.frames import Part, Reader, encode_frames, read, seed_of
-from sunder.store.knobs import Knob
-from sunder.store.runtime import DiskError, Future
+from .frames import Part, Reader, encode_frames, read, seed_of
+from .knobs import Knob
+from .runtime import DiskError, Future
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 VERSION = 1
 """The version of this format. A node states it in its file `identity`, and refuses a directory with a later one."""

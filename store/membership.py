@@ -24,19 +24,19 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import msgspec
 
-from sunder.store import messages, ring
-from sunder.store.config import NAME_RULE, Config, is_name
-from sunder.store.log import RING
-from sunder.store.messages import RingAsk, RingProgress, RingState
-from sunder.store.quorum import ping
-from sunder.store.replica import pack_payload, unpack_payload
-from sunder.store.ring import Change, State
-from sunder.store.runtime import BadMessage, Future
-from sunder.store.timing import Sleeper, start_task
-from sunder.store.transfer import Transfer
+from . import messages, ring
+from .config import NAME_RULE, Config, is_name
+from .log import RING
+from .messages import RingAsk, RingProgress, RingState
+from .quorum import ping
+from .replica import pack_payload, unpack_payload
+from .ring import Change, State
+from .runtime import BadMessage, Future
+from .timing import Sleeper, start_task
+from .transfer import Transfer
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 REPEAT_NS = 200_000_000
 """Minimum time before the ring is sent to the same outdated node again."""

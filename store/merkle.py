@@ -16,8 +16,8 @@ from typing import Annotated
 
 from xxhash import xxh3_64_intdigest
 
-from sunder.store.knobs import Knob
-from sunder.store.ring import token
+from .knobs import Knob
+from .ring import token
 
 HASH_VERSION = 1
 """The version of `entry_hash`. Increase it whenever that function changes: nodes never compare trees of different

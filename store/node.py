@@ -6,32 +6,32 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from sunder.store import api, messages, validation, versions
-from sunder.store.antientropy import AntiEntropy
-from sunder.store.api import Api, BadRequest, RequestParser
-from sunder.store.compaction import Compaction
-from sunder.store.config import Config
-from sunder.store.coordinator import Coordinator
-from sunder.store.epochs import Epochs
-from sunder.store.eras import Eras
-from sunder.store.exchange import Exchange
-from sunder.store.forwarding import Forwarding
-from sunder.store.gossip import Gossip
-from sunder.store.hints import Hints
-from sunder.store.horizon import Horizon
-from sunder.store.invariants import Recovered
-from sunder.store.log import AGE, DROP, ERA, HINT, HINT_DONE, LIFE, PUT, RING, Log
-from sunder.store.membership import Membership, first_members
-from sunder.store.messages import Pong, Read, ReadDone, Write, WriteDone
-from sunder.store.metrics import Gauges, Metrics, expose, labels
-from sunder.store.notices import Notices
-from sunder.store.quorum import Calls, read_purpose
-from sunder.store.reaper import Reaper
-from sunder.store.replica import Replica
-from sunder.store.ring import Ring
-from sunder.store.runtime import BadMessage, Future, Runtime
-from sunder.store.terms import Terms, terms_of
-from sunder.store.timing import when
+from . import api, messages, validation, versions
+from .antientropy import AntiEntropy
+from .api import Api, BadRequest, RequestParser
+from .compaction import Compaction
+from .config import Config
+from .coordinator import Coordinator
+from .epochs import Epochs
+from .eras import Eras
+from .exchange import Exchange
+from .forwarding import Forwarding
+from .gossip import Gossip
+from .hints import Hints
+from .horizon import Horizon
+from .invariants import Recovered
+from .log import AGE, DROP, ERA, HINT, HINT_DONE, LIFE, PUT, RING, Log
+from .membership import Membership, first_members
+from .messages import Pong, Read, ReadDone, Write, WriteDone
+from .metrics import Gauges, Metrics, expose, labels
+from .notices import Notices
+from .quorum import Calls, read_purpose
+from .reaper import Reaper
+from .replica import Replica
+from .ring import Ring
+from .runtime import BadMessage, Future, Runtime
+from .terms import Terms, terms_of
+from .timing import when
 
 
 class Node:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 REPEAT_NS = 10_000_000_000
 """Minimum time between two log lines about refused messages of the same peer."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Container
 from typing import TYPE_CHECKING, Any
 
-from sunder.store import messages
-from sunder.store.messages import Ping, Pong
-from sunder.store.steps import Cause
+from . import messages
+from .messages import Ping, Pong
+from .steps import Cause
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 Listener = Callable[[str, Any], None]
 """A function that is called with (responder, answer) for each answer to an open request."""

@@ -20,12 +20,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING
 
-from sunder.store.messages import ReadDone, WriteDone
-from sunder.store.steps import Merged
-from sunder.store.timing import when
+from .messages import ReadDone, WriteDone
+from .steps import Merged
+from .timing import when
 
 if TYPE_CHECKING:
-    from sunder.store.coordinator import Coordinator, Quorum
+    from .coordinator import Coordinator, Quorum
 
 
 class Read:

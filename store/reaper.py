@@ -11,17 +11,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Annotated
 
-from sunder.store import expiry, messages, versions
-from sunder.store.invariants import TombstoneRemoved
-from sunder.store.knobs import Knob
-from sunder.store.messages import Reap, ReapAnswer, ReapAsk, Refused
-from sunder.store.pages import pages
-from sunder.store.quorum import Gather
-from sunder.store.timing import start_task, vary_interval, when
-from sunder.store.versions import Record
+from . import expiry, messages, versions
+from .invariants import TombstoneRemoved
+from .knobs import Knob
+from .messages import Reap, ReapAnswer, ReapAsk, Refused
+from .pages import pages
+from .quorum import Gather
+from .timing import start_task, vary_interval, when
+from .versions import Record
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 MILLISECOND = 1_000_000
 SLICE: Annotated[int, Knob(2, 2_000)] = 2_000

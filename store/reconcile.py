@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
-from sunder.store import messages
-from sunder.store.exchange import (
+from . import messages
+from .exchange import (
     DIGEST_BYTES,
     FIRST_BITS,
     HASH_BYTES,
@@ -22,8 +22,8 @@ from sunder.store.exchange import (
     numbers,
     part,
 )
-from sunder.store.knobs import Knob
-from sunder.store.pages import pages
+from .knobs import Knob
+from .pages import pages
 
 CONFIRM_NS: Annotated[int, Knob(1_000_000, 500_000_000)] = 100_000_000
 """Pause before differences are compared again, so that writes in progress can arrive."""

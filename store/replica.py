@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from sunder.store import versions
-from sunder.store.changes import Changes
-from sunder.store.log import DROP, PUT
-from sunder.store.merkle import TokenRange
-from sunder.store.ring import token
-from sunder.store.runtime import Future
-from sunder.store.steps import Cause
-from sunder.store.versions import EMPTY, Record
+from . import versions
+from .changes import Changes
+from .log import DROP, PUT
+from .merkle import TokenRange
+from .ring import token
+from .runtime import Future
+from .steps import Cause
+from .versions import EMPTY, Record
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 
 def pack_payload(kind: bytes, *parts: bytes) -> bytes:

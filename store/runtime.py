@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Protocol
 
-from sunder.store.changes import RecentSteps
-from sunder.store.invariants import Invariant
-from sunder.store.steps import Step
+from .changes import RecentSteps
+from .invariants import Invariant
+from .steps import Step
 
 
 class DiskError(Exception):

@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from sunder.store.versions import Record
+from .versions import Record
 
 Cause = Literal["write", "hint", "read", "anti-entropy", "transfer", "removal"]
 """Only the reaper makes a "removal". A node that hands a key over to others drops it by a "transfer"."""

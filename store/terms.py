@@ -6,8 +6,8 @@ import zlib
 
 import msgspec
 
-from sunder.store.config import Config
-from sunder.store.membership import first_members
+from .config import Config
+from .membership import first_members
 
 PROTOCOL = 4
 """The version of the messages between nodes."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from sunder.store.runtime import Future, Runtime
+from .runtime import Future, Runtime
 
 
 def when(durable: Future | None, action: Callable[..., object], *args: Any) -> None:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from sunder.store.invariants import CopyDeleted, Fetched
+from .invariants import CopyDeleted, Fetched
 
 if TYPE_CHECKING:
-    from sunder.store.node import Node
+    from .node import Node
 
 
 class Transfer:

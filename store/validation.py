@@ -6,10 +6,10 @@ from collections.abc import Container
 
 import msgspec
 
-from sunder.store import messages, versions
-from sunder.store.api import KEY_BYTES_MAX
-from sunder.store.runtime import BadMessage
-from sunder.store.versions import BadRecord
+from . import messages, versions
+from .api import KEY_BYTES_MAX
+from .runtime import BadMessage
+from .versions import BadRecord
 
 
 def decode(frame: bytes, members: Container[str]) -> messages.Message:

@@ -35,7 +35,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from sunder.store.config import Config
+from .config import Config
 
 Entry = tuple[int, int, int]
 """(actor, counter, wall_ns): the latest known event of an actor, and its time, by which `truncate` finds the oldest.

@@ -20,13 +20,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from sunder.store.messages import WriteDone
-from sunder.store.runtime import Future
-from sunder.store.steps import Counted
-from sunder.store.timing import when
+from .messages import WriteDone
+from .runtime import Future
+from .steps import Counted
+from .timing import when
 
 if TYPE_CHECKING:
-    from sunder.store.coordinator import Coordinator, Quorum
+    from .coordinator import Coordinator, Quorum
 
 
 class Write:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
 
-from sunder.store.api import BadRequest, Request, RequestParser, encode_error
-from sunder.store.config import Config
-from sunder.store.metrics import Metrics
-from sunder.store.server.limited_log import LimitedLog
+from ..api import BadRequest, Request, RequestParser, encode_error
+from ..config import Config
+from ..metrics import Metrics
+from .limited_log import LimitedLog
 
 REQUEST_SECONDS_MAX = 30.0
 """Maximum time from a request's first byte to its last."""

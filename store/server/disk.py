@@ -9,7 +9,7 @@ from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
-from sunder.store.runtime import DiskError
+from ..runtime import DiskError
 
 
 class CannotServe(Exception):

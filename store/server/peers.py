@@ -14,12 +14,12 @@ from contextlib import suppress
 
 import msgspec
 
-from sunder.store.api import format_traceback
-from sunder.store.config import Config
-from sunder.store.metrics import Metrics
-from sunder.store.server import tls
-from sunder.store.server.limited_log import LimitedLog
-from sunder.store.terms import Terms, terms_of
+from ..api import format_traceback
+from ..config import Config
+from ..metrics import Metrics
+from . import tls
+from .limited_log import LimitedLog
+from ..terms import Terms, terms_of
 
 HELLO_BYTES_MAX = 4_096
 HELLO_SECONDS_MAX = 5.0

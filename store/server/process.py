@@ -13,15 +13,15 @@ from typing import Any
 import msgspec
 import uvloop
 
-from sunder.store import log
-from sunder.store.api import format_traceback
-from sunder.store.config import Config
-from sunder.store.node import Node
-from sunder.store.runtime import DiskError
-from sunder.store.server.clients import READ_BYTES, REFUSED_MAX, HttpServer
-from sunder.store.server.disk import CannotServe, RealDisk
-from sunder.store.server.peers import BUFFER_BYTES, HELLO_SECONDS_MAX
-from sunder.store.server.runtime import RealRuntime
+from .. import log
+from ..api import format_traceback
+from ..config import Config
+from ..node import Node
+from ..runtime import DiskError
+from .clients import READ_BYTES, REFUSED_MAX, HttpServer
+from .disk import CannotServe, RealDisk
+from .peers import BUFFER_BYTES, HELLO_SECONDS_MAX
+from .runtime import RealRuntime
 
 IDENTITY = "identity"
 """The name of the file that contains the `Identity` of a data directory."""

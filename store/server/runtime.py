@@ -10,13 +10,13 @@ from collections.abc import Awaitable, Callable, Coroutine
 from pathlib import Path
 from typing import Any
 
-from sunder.store.api import format_traceback
-from sunder.store.changes import RecentSteps
-from sunder.store.config import Config
-from sunder.store.invariants import Invariant
-from sunder.store.server.disk import RealDisk
-from sunder.store.server.peers import RealNetwork
-from sunder.store.steps import Step
+from ..api import format_traceback
+from ..changes import RecentSteps
+from ..config import Config
+from ..invariants import Invariant
+from .disk import RealDisk
+from .peers import RealNetwork
+from ..steps import Step
 
 HALTED = 74
 """Exit status after a disk failure (EX_IOERR in sysexits.h)."""

@@ -6,8 +6,8 @@ import asyncio
 import ssl
 from typing import NamedTuple
 
-from sunder.store.config import Config
-from sunder.store.server.disk import CannotServe
+from ..config import Config
+from .disk import CannotServe
 
 
 class Contexts(NamedTuple):

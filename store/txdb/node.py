@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
-from sunder.store.runtime import Runtime
-from sunder.store.txdb.operations import OPERATIONS, only_reads
-from sunder.store.txdb.replication import NoLeader, Replication, Unanswered
-from sunder.store.txdb.transaction import Conflict, Data, Isolation, Refused, Transaction
+from ..runtime import Runtime
+from .operations import OPERATIONS, only_reads
+from .replication import NoLeader, Replication, Unanswered
+from .transaction import Conflict, Data, Isolation, Refused, Transaction
 
 ATTEMPTS_MAX = 20
 """The maximum number of attempts to run an operation that conflicts with other transactions. A `txn` is tried only

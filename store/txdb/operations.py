@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction
 from typing import Any
 
-from sunder.store.txdb.transaction import Refused, Transaction
+from .transaction import Refused, Transaction
 
 BALANCE = 10
 """The balance of each account at the beginning."""

@@ -24,8 +24,8 @@ from typing import Any
 
 import msgspec
 
-from sunder.store.frames import Reader, encode_frames, seed_of
-from sunder.store.runtime import BadMessage, Future, Runtime
+from ..frames import Reader, encode_frames, seed_of
+from ..runtime import BadMessage, Future, Runtime
 
 HEARTBEAT_NS = 50_000_000
 PATIENCE_NS = 300_000_000

@@ -23,8 +23,8 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from sunder.store.runtime import Runtime
-from sunder.store.txdb.replication import Replication, Unanswered
+from ..runtime import Runtime
+from .replication import Replication, Unanswered
 
 Isolation = Literal[
     "read-uncommitted", "read-committed", "repeatable-read", "snapshot", "serializable", "strict-serializable"

@@ -29,7 +29,7 @@ def test_modules_load_from_the_paths_that_git_and_debuggers_know() -> None:
 
 def test_the_build_and_the_type_check_have_each_part_that_has_a_link() -> None:
     tools, parts = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"], own_code.list_parts()
-    assert tools["pyright"]["include"] == ["src/sunder", *(f"src/sunder/{part}" for part in parts)]
+    assert tools["pyright"]["include"] == ["src/sunder", *parts]
     build = tools["hatch"]["build"]
     folders = {part: f"sunder/{part}" for part in (*parts, "docs", "examples")}
     assert build["targets"]["wheel"]["sources"] == {"src/sunder": "sunder", **folders}

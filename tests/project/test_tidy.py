@@ -3,6 +3,7 @@
 import ast
 import re
 import tomllib
+from importlib.util import resolve_name
 from pathlib import Path
 
 import click
@@ -121,6 +122,11 @@ def test_every_file_is_imported() -> None:
     used |= {f"sunder.{module}" for module in sunder.PUBLIC}  # loaded when a user first names them
     for package, names in re.findall(r"from (sunder[\w.]*) import (\([^)]*\)|.*)", text):
         used |= {f"{package}.{name}" for name in re.findall(r"\w+", names)}
+    for path in (ROOT / "store").rglob("*.py"):
+        here = ".".join(("sunder", *path.parent.relative_to(ROOT).parts))
+        for relative, names in re.findall(r"from (\.[\w.]*) import (\([^)]*\)|.*)", path.read_text()):
+            package = resolve_name(relative, here)
+            used |= {package, *(f"{package}.{name}" for name in re.findall(r"\w+", names))}
     orphans = [
         module
         for path in files

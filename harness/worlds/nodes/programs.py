@@ -7,7 +7,6 @@ from copy import copy
 from dataclasses import dataclass, replace
 from itertools import filterfalse
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import find_copy
@@ -16,7 +15,7 @@ from sunder.harness.core.spec.database import DIRECTORY, Database, list_options
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Membership, Releases, Timing
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.harness.core.spec.transport import build_request
-from sunder.harness.core.spec.world import ClusterView
+from sunder.harness.core.spec.world import ClusterView, World
 from sunder.harness.worlds.nodes.node import ENDED, RunningNode, connection_problem
 from sunder.harness.worlds.nodes.program import (
     ASSERTIONS,
@@ -31,9 +30,6 @@ from sunder.harness.worlds.nodes.program import (
     Ready,
 )
 from sunder.harness.worlds.nodes.transport import answers_http
-
-if TYPE_CHECKING:
-    from sunder.harness.worlds.nodes.world import RealWorld
 
 
 RELEASES = f"{HOME}/releases"
@@ -72,7 +68,7 @@ class Programs:
     """Makes the programs of a cluster. `database` differs from the cluster's after an upgrade or a join."""
 
     cluster: ClusterView
-    world: RealWorld
+    world: World
     database: Database
 
     def build(self, node: str, addresses: Mapping[str, str]) -> Program:
