@@ -29,7 +29,6 @@ class Reply(NamedTuple):
 class NodeProcesses:
     """A ring of `python -m sunder.store` processes, which end with the test."""
 
-    module = "sunder.store"
     environment: Mapping[str, str] | None = None
     """The environment variables of the nodes, by default those of this process."""
 
@@ -79,7 +78,7 @@ class NodeProcesses:
         return path
 
     def launch(self, name: str, **settings: Any) -> None:
-        command = [sys.executable, "-m", self.module, "--config", str(self.configure(name, **settings))]
+        command = [sys.executable, "-m", "sunder.store", "--config", str(self.configure(name, **settings))]
         with (self._directory / f"{name}.log").open("ab") as log:
             self._processes[name] = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
 
