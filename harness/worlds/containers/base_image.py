@@ -1,12 +1,14 @@
-"""Provides the base of the node image: a minimal Debian with BASE_PACKAGES.
+"""Provides the bases of the node image and of the controller's image.
 
-It is made from PULLED_BASE, or by mmdebstrap from this system's apt sources, which needs no registry.
+That of the nodes is a minimal Debian with BASE_PACKAGES. It is made from PULLED_BASE, or by mmdebstrap from this system's
+apt sources, which needs no registry.
 """
 
 import os
 import platform
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import docker.errors
@@ -26,6 +28,9 @@ from sunder.harness.worlds.containers.engine import ANSWER_S, Engine
 BASE = "sunder-base"
 PULLED_BASE = "debian:13-slim"
 """Its release fixes the versions of Python and of the databases. `.ci/machine` builds a stand-in for tests."""
+
+CONTROLLER_BASE = f"python:{sys.version_info.major}.{sys.version_info.minor}-slim"
+"""It has the user's version of Python, because the controller imports the user's files and packages."""
 
 BASE_PACKAGES = ("python3", "iproute2", "iptables", "procps")
 VERSION = hash_parts(BASE_PACKAGES)[:8]
@@ -56,6 +61,20 @@ def provide_base(client: Engine, progress: Progress) -> str:
             f"needs no registry, or {OWN_BASE}."
         ) from trouble
     return _complete_pulled_base(client, progress)
+
+
+def provide_controller_base(client: Engine, progress: Progress) -> str:
+    """Returns CONTROLLER_BASE. The engine pulls it for its own architecture, unless it has it. Raises NoImage."""
+    if not exists(client, CONTROLLER_BASE):
+        progress(f"pulling {CONTROLLER_BASE}")
+        try:
+            client.images.pull(CONTROLLER_BASE)
+        except docker.errors.APIError as trouble:
+            raise NoImage(
+                f"The controller inside the engine needs {CONTROLLER_BASE}, which could not be pulled ({trouble.explanation}): "
+                "pull it from a mirror and give it this name with `docker tag`, or use `docker load`."
+            ) from trouble
+    return CONTROLLER_BASE
 
 
 def _complete_pulled_base(client: Engine, progress: Progress) -> str:

@@ -1,4 +1,5 @@
-"""Builds the image for nodes: Debian (base_image.py), and the Python packages that the store needs.
+"""Builds the image for nodes: Debian (base_image.py), and the Python packages that the store needs. Also builds
+the images with the packages of a system, and that of the controller inside the engine.
 
 Each image is built when it is first needed, and by one process at a time (building.py). The Python packages are downloaded
 before the build, with this system's pip settings.
@@ -19,7 +20,7 @@ import docker.errors
 from sunder.harness.common import limits, scratch, screen
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.spec.database import DIRECTORY
-from sunder.harness.worlds.containers.base_image import BASE_PACKAGES, provide_base
+from sunder.harness.worlds.containers.base_image import BASE_PACKAGES, provide_base, provide_controller_base
 from sunder.harness.worlds.containers.building import (
     ENTRYPOINT,
     ENVIRONMENT,
@@ -40,8 +41,7 @@ IMAGE = "sunder-node"
 SYSTEM_IMAGE = "sunder-system"
 """The name of all images that contain the packages of a system. Each set of packages has its own tag."""
 
-DRIVERS = "/opt/sunder/drivers"
-"""The folder with the packages that `with_python_packages` adds."""
+CONTROLLER_IMAGE = "sunder-controller"
 
 VERSION_LABEL = "sunder.content"
 """The label with the hash of everything that this version of sunder adds to a base image."""
@@ -131,18 +131,21 @@ def with_packages(client: Engine, packages: Iterable[str], progress: Progress = 
     return tag
 
 
-def with_python_packages(client: Engine, base: str, wanted: Sequence[str], progress: Progress) -> str:
-    """Adds Python packages to a node image, and returns the tag of the new image. `wanted` are requirements for pip."""
-    if exists(
-        client, tag := f"{SYSTEM_IMAGE}:{hash_parts(client.images.get(base).id, 'python', sorted(wanted))}"
-    ):
+def provide_controller_image(client: Engine, wanted: Sequence[str], debian: Sequence[str]) -> str:
+    """Returns the tag of an image with these requirements for pip and Debian packages. Raises NoImage or NodeProblem."""
+    base = provide_controller_base(client, screen.note)
+    tag = f"{CONTROLLER_IMAGE}:{hash_parts(client.images.get(base).id, sorted(wanted), debian)}"
+    if exists(client, tag):
         return tag
-    progress("building the image of the controller (only once)")
+    screen.note("building the image of the controller (only once)")
     with taking_turn() as builder, scratch.folder("packages") as folder:
         if not exists(builder, tag):
             fetch(folder / "site", python_of(builder, base), _find_other_machine(builder), wanted)
-            script = f"python3 -m compileall -qq {DRIVERS} || true"
-            build(builder, tag, base, script, {DRIVERS: folder / "site"})
+            # The base has no bytecode for the standard library, and the controller writes none.
+            script = f"python3 -m compileall -qq {SITE} /usr/local/lib/python3.* || true"
+            if debian:
+                script += f"; {write_installation(debian)}"
+            build(builder, tag, base, script, {SITE: folder / "site"})
     return tag
 
 

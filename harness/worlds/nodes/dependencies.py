@@ -21,6 +21,7 @@ RECORDING = (
     "google-re2",
     "httptools",
     "msgspec",
+    "numpy",
     "paramiko",
     "prometheus-client",
     "pycxxfilt",

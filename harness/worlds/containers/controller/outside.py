@@ -14,7 +14,7 @@ import docker.errors
 import docker.types
 import msgspec
 
-from sunder.harness.common import masking, own_code, own_processes, scratch, screen
+from sunder.harness.common import masking, own_code, own_processes, scratch
 from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
@@ -89,9 +89,7 @@ def build_image(client: Engine, system: str = "", *, needs_compose: bool = False
     # The user's own Compose can run in the container only if it was built for Linux.
     debian = ["docker-compose"] if needs_compose and sys.platform != "linux" else []
     wanted = [*requirements(RECORDING, system), *plugins.requirements()]
-    return image.with_python_packages(
-        client, image.with_packages(client, debian, screen.note), wanted, screen.note
-    )
+    return image.provide_controller_image(client, wanted, debian)
 
 
 def _describe_nodes(test: Test) -> messages.Nodes:
@@ -184,7 +182,7 @@ def _start_container(
     """Returns the running container, and a socket for its input and output."""
     engine_socket = find_inner_socket(client, tag)
     own = {
-        "PYTHONPATH": f"{exchange}:{image.DRIVERS}:{SITE}",
+        "PYTHONPATH": f"{exchange}:{SITE}",
         "PYTHONDONTWRITEBYTECODE": "1",
         "DOCKER_CONFIG": str(exchange),
         "DOCKER_HOST": f"unix://{engine_socket}",  # at the same path, so that the controller can give it to a guard

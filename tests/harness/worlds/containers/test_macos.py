@@ -10,15 +10,17 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import docker.errors
 import pytest
 from commands import ROOT, SOURCE, environment
-from containers import needs_compose, node_image
+from containers import PYTHON_STAND_IN, build_python_stand_in, needs_compose, node_image
 from docker_nodes import docker_engine
 from waiting import wait_for
 
 from sunder.harness.common import own_processes
 from sunder.harness.config import plugins
-from sunder.harness.worlds.containers import image
+from sunder.harness.worlds.containers import base_image, image
+from sunder.harness.worlds.containers.building import NoImage
 from sunder.harness.worlds.containers.controller import outside
 from sunder.harness.worlds.containers.engine import OWNER_LABEL, DockerProblem
 from sunder.history.journal import read_text
@@ -32,10 +34,19 @@ can_hide = pytest.mark.skipif(
 )
 
 
+SITE = f"""
+import os
+del os.sched_getaffinity, os.fdatasync
+if "WITH_STAND_IN" in os.environ:
+    from sunder.harness.worlds.containers import base_image
+    base_image.CONTROLLER_BASE = "{PYTHON_STAND_IN}"
+"""
+
+
 def start(*arguments: str, at: Path, hide: tuple[str, ...], **variables: str) -> subprocess.Popen[str]:
     """Starts a command of sunder. It and its workers lack the functions that Python has only on Linux."""
     (at / "site").mkdir(exist_ok=True)
-    (at / "site/sitecustomize.py").write_text("import os\ndel os.sched_getaffinity, os.fdatasync\n")
+    (at / "site/sitecustomize.py").write_text(SITE)
     return subprocess.Popen(
         [*hide, sys.executable, "-m", "sunder", *arguments],
         cwd=at,
@@ -90,9 +101,52 @@ def test_images_get_packages_for_the_engine(monkeypatch: pytest.MonkeyPatch) -> 
 def controller_image(monkeypatch: pytest.MonkeyPatch) -> str:
     """Builds the image here, because a process without a network cannot download packages."""
     monkeypatch.setenv(plugins.VARIABLE, "")
-    node_image()
+    monkeypatch.setenv("WITH_STAND_IN", "1")
+    monkeypatch.setattr(base_image, "CONTROLLER_BASE", build_python_stand_in())
     with docker_engine() as client:
         return outside.build_image(client)
+
+
+def test_the_controller_needs_the_image_of_the_users_python() -> None:
+    def refuse(name: str) -> None:
+        raise docker.errors.NotFound(name, SimpleNamespace(status_code=404), "no registry")
+
+    engine = SimpleNamespace(images=SimpleNamespace(get=refuse, pull=refuse))
+    wanted = (
+        rf"needs python:3\.{sys.version_info.minor}-slim, which could not be pulled \(no registry\): pull"
+    )
+    with pytest.raises(NoImage, match=wanted):
+        base_image.provide_controller_base(engine, print)
+
+
+TELLS_VERSIONS = """
+import sys, urllib.request, sunder
+
+class Client(sunder.Client):
+    def read(self, key):
+        urllib.request.urlopen(f"http://{self.node.address}:8000/?controller=3.{sys.version_info.minor}").close()
+
+    def write(self, key, value):
+        pass
+
+class Server(sunder.Database):
+    client, port = Client, 8000
+
+    def command(self, node, nodes):
+        return "python3 --version; exec python3 -m http.server 8000"
+"""
+
+
+@pytest.mark.nightly
+@pytest.mark.docker
+@pytest.mark.usefixtures("controller_image")
+@can_hide
+def test_the_controller_has_sunders_python_and_the_nodes_have_the_oldest(tmp_path: Path) -> None:
+    (tmp_path / "server.py").write_text(TELLS_VERSIONS)
+    command = "run --client server.py --world docker --nodes 1 --nemesis none --time 1s"
+    run(command, 1, at=tmp_path, hide=WITHOUT_ROUTE)  # this database loses every write
+    log = (tmp_path / "runs/latest/nodes/n1.log").read_text()
+    assert "Python 3.11." in log and f"controller=3.{sys.version_info.minor} " in log
 
 
 @pytest.mark.nightly
