@@ -4,7 +4,7 @@ import inspect
 from typing import Any
 
 from sunder.harness.common.errors import UsageError
-from sunder.harness.core.spec.client import Client
+from sunder.harness.core.spec.client import Client, read_parameters
 from sunder.harness.core.spec.properties import MARK
 from sunder.history import plural
 from sunder.history.generator import Ask, Context
@@ -32,7 +32,7 @@ def workload(name: str, client: type[Client]) -> PassThrough:
     for f, method in inspect.getmembers(client, inspect.isfunction):
         if f.startswith("_") or f in ("leader", "set_up") or hasattr(Client, f) or hasattr(method, MARK):
             continue
-        arguments = len(inspect.signature(method).parameters) - 1
+        arguments = len(read_parameters(method)) - 1
         if arguments not in (1, 2):
             raise UsageError(
                 f"`{f}` takes {plural.count(arguments, 'argument')}: for the model {name}, it must take a key, and perhaps a value"

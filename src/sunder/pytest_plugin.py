@@ -10,14 +10,11 @@ from collections.abc import Generator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 import pytest
 
 import sunder
-
-if TYPE_CHECKING:
-    from sunder import Result, Test
 
 _FIRST_NEW = pytest.StashKey[int]()
 """The first of the seeds that `10 new` stands for. All workers of pytest-xdist must collect the same tests."""
@@ -110,8 +107,13 @@ class Runner:
     has_passed: bool = False
 
     def __call__(
-        self, test: Test | None = None, /, *, expect: Literal["valid", "invalid"] = "valid", **options: Any
-    ) -> Result:
+        self,
+        test: sunder.Test | None = None,
+        /,
+        *,
+        expect: Literal["valid", "invalid"] = "valid",
+        **options: Any,
+    ) -> sunder.Result:
         """Takes the arguments of `sunder.run`, except `seed` and `runs`. Fails the test unless the verdict is `expect`."""
         from sunder.harness.common.errors import MachineProblem
         from sunder.harness.judging.summary import summarize

@@ -31,7 +31,7 @@ from sunder.harness.core.client.classification import (
     describe_unreadable,
 )
 from sunder.harness.core.client.streams import Watcher
-from sunder.harness.core.spec.client import NUMBERS, STREAMS, Client, Node, describe, takes
+from sunder.harness.core.spec.client import NUMBERS, STREAMS, Client, Node, describe, read_parameters, takes
 from sunder.harness.core.spec.properties import Property, Violated
 from sunder.harness.core.spec.running_world import Use
 from sunder.harness.core.spec.transport import Transport
@@ -197,7 +197,7 @@ class DriverConnection:
                 answer = await self._drain(key)
             case "release":
                 method: Any = getattr(self._kind, f)
-                takes = len(inspect.signature(method).parameters) - 1  # some clients need no token
+                takes = len(read_parameters(method)) - 1  # some clients need no token
                 answer = await self._call(f, *(key, value)[:takes])
             case _:
                 answer = await self._call(METHODS.get(f, f), *arguments)

@@ -2,6 +2,7 @@
 
 import contextlib
 import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Collection, Mapping, Sequence
 from difflib import get_close_matches
 from functools import lru_cache
@@ -133,6 +134,9 @@ class Client:
     """
 
     def __init_subclass__(cls) -> None:
+        # Code that lists the members would evaluate the annotations, which may have names that only type checkers know.
+        if "__annotations__" in dir(cls):
+            cls.__annotations__ = get_annotations(cls, format=Format.FORWARDREF)
         if isinstance(listed := vars(cls).get("options"), dict):
             del cls.options
             for name, declared in cast("dict[str, Any]", listed).items():
@@ -278,7 +282,12 @@ def check_type(cls: type, name: str, value: object, default: object) -> None:
 def takes(client: type[Client], method: str, argument: str) -> bool:
     """Whether a method of the client has an argument with this name, such as the `context` of `write`."""
     found = getattr(client, method, None)
-    return callable(found) and argument in inspect.signature(found).parameters
+    return callable(found) and argument in read_parameters(found)
+
+
+def read_parameters(method: Callable[..., Any]) -> Mapping[str, inspect.Parameter]:
+    """Returns the parameters of a user's method. It does not fail at names that are imported only for type checkers."""
+    return inspect.signature(method, annotation_format=Format.FORWARDREF).parameters
 
 
 def has_leader(client: type[Client]) -> bool:

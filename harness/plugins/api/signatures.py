@@ -2,15 +2,18 @@
 
 import inspect
 import re
+from annotationlib import Format, get_annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache, partial
 from random import Random
+from types import SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from sunder.harness.common.errors import UsageError
+from sunder.harness.core.spec.client import read_parameters
 from sunder.harness.plugins.api import arguments
 from sunder.harness.plugins.api.case_draws import Choices, Signature
 from sunder.workloads.marks import KEY, MARK, NAMESPACE, VALUE, Source, is_operation
@@ -77,12 +80,15 @@ def _is_earlier(hint: Any) -> bool:
 def _list_parameters(method: Any) -> dict[str, inspect.Parameter]:
     """Returns the parameters of a marked method. The annotation of each one says where its arguments come from."""
     overrides: Mapping[str, Any] = getattr(method, MARK).hints
+    written = get_annotations(method, format=Format.FORWARDREF)
+    needed = {name: written[name] for name in written.keys() - {"return", *overrides}}
     try:
-        hints = get_type_hints(method, include_extras=True)
+        scope = getattr(inspect.unwrap(method), "__globals__", {})
+        hints = get_type_hints(SimpleNamespace(__annotations__=needed), scope, include_extras=True)
     except NameError as problem:
         raise UsageError(f"the type hints of `{method.__name__}` cannot be read: {problem}") from None
     found: dict[str, inspect.Parameter] = {}
-    for each in [*inspect.signature(method).parameters.values()][1:]:
+    for each in [*read_parameters(method).values()][1:]:
         if each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD):
             continue
         hint = overrides.get(each.name, hints.get(each.name, each.annotation))
