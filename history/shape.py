@@ -1,7 +1,7 @@
 """Validates the values in a history against docs/reference/history-format.md, so that checkers can rely on their types."""
 
 from collections import defaultdict
-from itertools import islice
+from itertools import batched
 from typing import Any
 
 import msgspec
@@ -134,12 +134,11 @@ def check_shape(history: History, *, any_values: bool = False) -> None:
     for event in history.harness_events:
         if event.process == NEMESIS and event.f == "left-out":
             _check(event, _OMITTED)
-    events = iter(history.events)
-    while chunk := [*islice(events, CHUNK_EVENTS)]:
+    for chunk in batched(history.events, CHUNK_EVENTS, strict=False):
         _client_events(chunk, any_values=any_values)
 
 
-def _client_events(events: list[Op], *, any_values: bool) -> None:
+def _client_events(events: tuple[Op, ...], *, any_values: bool) -> None:
     """Checks all events of one kind in a single call, because a call for each event takes twice as long."""
     groups: defaultdict[tuple[str, str], list[Op]] = defaultdict(list)
     for event in events:

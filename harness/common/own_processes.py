@@ -141,8 +141,7 @@ def child_environment(environment: Mapping[str, str]) -> dict[str, str]:
 
 def count_cores() -> int:
     """Returns how many cores this process can keep busy: those of its affinity, or fewer if its container has a quota."""
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    return math.ceil(min(cores, cgroups.read_cpu_quota()))
+    return math.ceil(min(os.process_cpu_count() or 1, cgroups.read_cpu_quota()))
 
 
 def count_fitting(megabytes: int) -> int:

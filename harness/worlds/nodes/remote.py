@@ -76,7 +76,6 @@ class Remote:
 
     async def _answer(self, command: str, timeout_s: float, content: bytes) -> Reply:
         try:
-            # Do not use `wait_for`. Before Python 3.12, it ignores a cancellation that arrives together with the reply.
             async with asyncio.timeout(timeout_s):
                 if not self._is_usable():
                     self._disconnect()

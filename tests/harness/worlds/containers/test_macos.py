@@ -37,6 +37,7 @@ can_hide = pytest.mark.skipif(
 SITE = f"""
 import os
 del os.sched_getaffinity, os.fdatasync
+os.process_cpu_count = os.cpu_count
 if "WITH_STAND_IN" in os.environ:
     from sunder.harness.worlds.containers import base_image
     base_image.CONTROLLER_BASE = "{PYTHON_STAND_IN}"
