@@ -56,8 +56,9 @@ SUSPECT_NS = 10_000_000
 COMPUTE_NS_MAX, GRACE_NS = 30_000_000_000, 1_000_000_000
 """A node's process is killed after the first time without a stop (deaths.py). Any other ends the run a little later."""
 
-Address = Long = int
-"""Arguments of system calls that have 64 bits. An argument that is declared as `int` has 32."""
+type Address = int
+type Long = int
+"""Both are arguments of system calls that have 64 bits. An argument that is declared as `int` has 32."""
 
 
 class Unmodelled(Exception):
