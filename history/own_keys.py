@@ -12,7 +12,7 @@ FIRST_SENTINEL = 800_000_001
 """Sentinels are numbered from here. Their names look like those of canaries, which have proved that such keys work."""
 
 FIRST_IDLE = 890_000_001
-"""The same for the keys that lie idle between their writes (harness/core/rounds/dense/key_lives.py)."""
+"""The same for the keys that lie idle between their writes (harness/core/kinds/dense/key_lives.py)."""
 
 _OWN = re.compile("|".join([AFTER_HEAL.format(".*"), PRELOAD.format(r"\d+"), r"k8\d{8}"]))
 

@@ -23,7 +23,7 @@ Time
     database's election timeout, and each order of magnitude is equally likely. Many steps wait for an acknowledged write
     instead.
 
-Stores without a leader (absences.py, harness/core/rounds/dense/key_lives.py)
+Stores without a leader (absences.py, harness/core/kinds/dense/key_lives.py)
     A job has one separation and one kind of crash, and owes no rotation. Many jobs get wrong clocks, wipes, or changes
     of the members. With wrong clocks, half of the crashed nodes return with an earlier one.
     A third of the absences outlast one of the store's periods, such as the grace period of its tombstones. Some keys
@@ -33,7 +33,7 @@ Maintenance (maintenance.py)
     A maintenance operation begins after each write that a step has waited for. Half of the crashes and pauses are timed
     to hit a node during such an operation, or right after it.
 
-Clients (harness/core/rounds/dense/round.py)
+Clients (harness/core/kinds/dense/round.py)
     Each request costs CPU, so clients send requests only around the steps. Requests are in flight when a fault begins.
     Clients send writes to a node that is cut off, and read from it the keys whose updates it has missed. After a
     failover, clients read before they write.

@@ -2,6 +2,7 @@
 
 from sunder.harness.core.cluster.majorities import MemberProof
 from sunder.harness.core.keys.preload import Preload
+from sunder.harness.core.kinds.soak.audits import Audits
 from sunder.harness.core.live.fail_fast import FailFast, FailFastAtEnd
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.participants.formation import FormationProof
@@ -9,7 +10,6 @@ from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.participants.restores import Restores
 from sunder.harness.core.replicas.instruments import Instruments
 from sunder.harness.core.replicas.restart_reads import Restarts
-from sunder.harness.core.rounds.soak.audits import Audits
 from sunder.harness.core.trials.value_limit import ValueLimit
 from sunder.workloads.several import parts_of
 from sunder.workloads.workload import Workload

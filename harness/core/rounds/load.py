@@ -3,11 +3,11 @@
 from collections.abc import Awaitable
 from typing import Any
 
+from sunder.harness.core.kinds.dense.round import DenseRound
+from sunder.harness.core.kinds.timetable.round import TimetableRound
 from sunder.harness.core.rounds.clients import Clients
-from sunder.harness.core.rounds.dense.round import DenseRound
-from sunder.harness.core.rounds.replay.round import ReplayRound
+from sunder.harness.core.rounds.replay import ReplayRound
 from sunder.harness.core.rounds.round import Round
-from sunder.harness.core.rounds.timetable.round import TimetableRound
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND
 from sunder.nemeses.fault import Settle

@@ -9,7 +9,7 @@ from short_runs import DigestClient, run
 
 import sunder
 from sunder.checkers.figures.convergence import Agreement, read_agreement
-from sunder.harness.core.rounds.soak.audits import Audits
+from sunder.harness.core.kinds.soak.audits import Audits
 from sunder.harness.core.spec import live_judging
 from sunder.harness.explain import explanation
 from sunder.harness.explain.run.run_data import RunData

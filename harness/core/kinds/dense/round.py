@@ -18,10 +18,10 @@ from itertools import cycle
 
 from msgspec.structs import replace
 
+from sunder.harness.core.kinds.dense.bursts import ANY_NODE, MIXES, Bursts, Request
+from sunder.harness.core.kinds.dense.key_lives import CALM_WRITES, has_key_lives
+from sunder.harness.core.kinds.dense.taps import Taps
 from sunder.harness.core.rounds.clients import Clients
-from sunder.harness.core.rounds.dense.bursts import ANY_NODE, MIXES, Bursts, Request
-from sunder.harness.core.rounds.dense.key_lives import CALM_WRITES, has_key_lives
-from sunder.harness.core.rounds.dense.taps import Taps
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Tolerance

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from msgspec.structs import replace
 
 from sunder.harness.core.keys.keys import can_retire
-from sunder.harness.core.rounds.dense.key_lives import KeyLives
+from sunder.harness.core.kinds.dense.key_lives import KeyLives
 from sunder.harness.core.session import Session
 from sunder.history.generator import (
     MS,

@@ -16,7 +16,7 @@ from test_windows import SIMULATED, Losing, LosingLate, _short_windows, run  # n
 import sunder
 from sunder.checkers import running
 from sunder.checkers.verdict import OverBudget, Verdict
-from sunder.harness.core.rounds.soak import audits
+from sunder.harness.core.kinds.soak import audits
 from sunder.harness.judging import health_sample, histories, run_files
 from sunder.harness.judging.judge_process import JudgeProcess
 from sunder.harness.judging.resource_limits import ResourceLimits
