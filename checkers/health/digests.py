@@ -90,19 +90,19 @@ def find_common_digest(answers: Mapping[str, Sequence[Digest]]) -> Digest | None
     return next((each for each in reversed(first) if each.digest and all(each in o for o in others)), None)
 
 
-def find_arrivals(answers: Mapping[str, Sequence[Digest]], *, is_loaded: bool = False) -> dict[str, int]:
+def find_arrivals(answers: Mapping[str, Sequence[Digest]], *, by_position: bool = False) -> dict[str, int]:
     """Returns for each node the index of the first answer with which it has caught up. Leaves out those that have not.
 
-    All have caught up when they have a common digest. While clients write, it is enough to reach the highest position among
-    the first answers.
+    All have caught up when they have a common digest. `by_position`, which suits a cluster under load, it is enough to
+    reach the highest position among the first answers.
 
     >>> answers = {"n1": [Digest("c", 3), Digest("e", 5)], "n2": [Digest("a", 1), Digest("d", 4)]}
-    >>> find_arrivals(answers), find_arrivals(answers, is_loaded=True)
+    >>> find_arrivals(answers), find_arrivals(answers, by_position=True)
     ({}, {'n1': 0, 'n2': 1})
     """
     if common := find_common_digest(answers):
         return {node: own.index(common) for node, own in answers.items()}
-    if not is_loaded:
+    if not by_position:
         return {}
     firsts = (next((e.position for e in own if e.position is not None), None) for own in answers.values())
     goal = max((position for position in firsts if position is not None), default=0)
@@ -218,7 +218,7 @@ def _measure_catchups(members: Mapping[str, Sequence[_Answer]]) -> Iterator[tupl
     has_positions = any(own[-1].position is not None for own in digests.values())
     if len(members) < 2 or not digests or (is_loaded and not has_positions):
         return
-    arrivals = find_arrivals(digests, is_loaded=is_loaded)
+    arrivals = find_arrivals(digests, by_position=is_loaded)
     if not arrivals:  # the others should have followed those that are furthest ahead, or else the majority
         highest = max(own[-1].position or 0 for own in digests.values())
         ahead = [own[-1] for own in digests.values() if (own[-1].position or 0) == highest]

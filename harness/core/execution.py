@@ -27,15 +27,15 @@ from sunder.harness.common.errors import (
     identify_error,
 )
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.kinds import choose_kind
 from sunder.harness.core.private_folder import open_private_folder
-from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import secrets
 from sunder.harness.core.spec.live_judging import has_judge, is_judged_live
 from sunder.harness.core.spec.parts import Choices
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.core.spec.test import Test
 from sunder.harness.core.trials.value_limit import read_outcome
-from sunder.harness.core.work import choose_work
+from sunder.harness.core.work import record_work
 from sunder.harness.judging import run_files
 from sunder.harness.judging.live import LiveJudge
 from sunder.harness.judging.prefix_judge import PrefixJudge
@@ -222,9 +222,8 @@ def record(
     is_private = masking.has_secrets() and not test.world.simulated
     with open_private_folder(folder) if folder and is_private else nullcontext(folder) as for_world:
         cluster = RunningCluster.open(replace(test), for_world)
-        return open_session(cluster, folder, progress, judge=live, mask=masking.mask_history).record(
-            choose_work(test)
-        )
+        kind = choose_kind(test, has_judge=live is not None)
+        return record_work(kind(cluster, folder, progress, judge=live, mask=masking.mask_history))
 
 
 def _record_in_world(

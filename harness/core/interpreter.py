@@ -528,3 +528,13 @@ def _mismatch(op: Op, made: object, types: tuple[str, ...]) -> str:
         if returned != invoked:
             return f"returned {name} {returned!r} and not {invoked!r}"
     return ""
+
+
+def begin_at(nodes: Sequence[str], first: int) -> tuple[str, ...]:
+    """Returns the nodes in the order in which a client tries them.
+
+    >>> begin_at(["n1", "n2", "n3"], 4)
+    ('n2', 'n3', 'n1')
+    """
+    first %= len(nodes)
+    return (*nodes[first:], *nodes[:first])

@@ -1,12 +1,14 @@
 """A participant is an optional part of a run, such as a preload, besides the clients and the nemesis.
 
-The runner knows only this base class.
+Each lies in the folder of its subject, and `assembly.py` lists them. The runner knows only this base class.
 """
 
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from typing import TYPE_CHECKING
 
-from sunder.harness.core.session import Session
+if TYPE_CHECKING:
+    from sunder.harness.core.session import Session
 
 
 class Participant:
@@ -18,7 +20,7 @@ class Participant:
 
     @classmethod
     def is_needed(cls, session: Session) -> bool:
-        """Whether it takes part in this run."""
+        """Whether a participant of a workload takes part in this run."""
         return True
 
     async def set_up(self) -> None:
@@ -48,16 +50,15 @@ class Participant:
         """Called when all final reads have ended."""
 
 
-class Participants(Participant):
+class Participants:
     """All participants of a run. Each method calls them in order."""
 
-    def __init__(self, session: Session, kinds: Iterable[type[Participant]]) -> None:
-        self.session = session
-        self._all = [kind(session) for kind in kinds if kind.is_needed(session)]
+    def __init__(self, session: Session, participants: Iterable[Participant]) -> None:
+        self._session, self._all = session, [*participants]
 
     async def set_up(self) -> None:
         for each in self._all:
-            if not self.session.stopping.is_set():
+            if not self._session.stopping.is_set():
                 await each.set_up()
 
     @asynccontextmanager
@@ -67,11 +68,8 @@ class Participants(Participant):
                 await stack.enter_async_context(each.running())
             yield
 
-    async def after_round(self, number: int, *, is_loaded: bool) -> str:
-        for each in self._all:
-            if problem := await each.after_round(number, is_loaded=is_loaded):
-                return problem
-        return ""
+    def __iter__(self) -> Iterator[Participant]:
+        return iter(self._all)
 
     async def end_round(self) -> None:
         for each in self._all:

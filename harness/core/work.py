@@ -1,17 +1,14 @@
-"""Chooses what a session does with its cluster. Every cluster has a session, so every cluster has a history to judge."""
+"""Chooses what a run does with its cluster. Every cluster is a run, so every cluster has a history to judge."""
 
-from collections.abc import Callable, Coroutine
-from typing import Any
-
+from sunder.harness.core.assembly import Assembly
 from sunder.harness.core.runner import run_rounds
-from sunder.harness.core.session import Session
-from sunder.harness.core.spec.test import Test
+from sunder.harness.judging.result import Recorded
 
 
-def choose_work(test: Test) -> Callable[[Session], Coroutine[Any, Any, None]]:
-    """Returns the argument for `Session.record`: the rounds of a run, or the steps of `sunder try`."""
-    if not test.trial:
-        return run_rounds
+def record_work(run: Assembly) -> Recorded:
+    """Runs the rounds, or the steps of `sunder try`, and returns what was recorded."""
+    if not run.test.trial:
+        return run.lifespan.record(run_rounds(run))
     from sunder.harness.core.trials.smoke_test import try_database
 
-    return try_database
+    return run.lifespan.record(try_database(run.session, run.lifespan))

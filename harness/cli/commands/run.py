@@ -33,9 +33,9 @@ from sunder.harness.config.project.file import read_project
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS, find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings
+from sunder.harness.core.kinds import choose_kind
 from sunder.harness.core.spec.database import list_options
 from sunder.harness.core.spec.live_judging import describe_judging
-from sunder.harness.core.spec.planning import plan_faults
 from sunder.harness.core.spec.progress import Progress
 from sunder.harness.judging import run_files
 from sunder.harness.judging.result import Result
@@ -367,7 +367,7 @@ def show_plan(settings: Settings) -> int:
     assert settings.seed is not None
     test = make_test(settings)
     first = [] if test.script else [TimedFault(0, each) for each in test.first_crashes]
-    screen.lines(fault_schedule.format_faults([*first, *plan_faults(test)]).rstrip())
+    screen.lines(fault_schedule.format_faults([*first, *choose_kind(test).plan_faults(test)]).rstrip())
     screen.note(f"seed {settings.seed}; nothing was run")
     return exits.VALID
 

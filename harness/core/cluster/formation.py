@@ -2,12 +2,13 @@
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import aclosing, closing, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
 from itertools import cycle
 from typing import Any
 
+from msgspec import to_builtins
 from msgspec.structs import replace
 
 from sunder.harness.common.errors import NodeProblem, UsageError
@@ -15,9 +16,11 @@ from sunder.harness.common.tasks import concurrently, explain_delay
 from sunder.harness.core.client import sockets
 from sunder.harness.core.client.direct import MISTAKES
 from sunder.harness.core.client.driver import Connect
+from sunder.harness.core.cluster import controls
 from sunder.harness.core.cluster.canaries import Canaries, Canary
 from sunder.harness.core.cluster.leaders import Leaders
 from sunder.harness.core.cluster.patience import CLUSTER, Patience
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.spec.client import Node, describe, on_client
 from sunder.harness.core.spec.cluster import find_node
 from sunder.harness.core.spec.database import Database, defines
@@ -350,3 +353,23 @@ class Formation:
         """Whether a node may refuse reads by design: with an exception that the client expects, or as a follower."""
         is_expected = read.type == "fail" and read.error_class not in UNREACHED
         return is_expected or not Replication.of(self.database).standbys_serve or self.leaders.follows(node)
+
+
+class FormationProof(Participant):
+    """Records the proof that the nodes form one cluster: before the first fault, and again at the end."""
+
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        """Ends the run if the cluster has not formed, because faults would then test something else."""
+        session, formed = self.session, self.session.cluster.formation.first
+        session.recorder.observe("formation", to_builtins(formed))
+        if formed and formed.outsiders and controls.are_wanted(session.cluster.test):
+            session.stopping.set()
+        yield
+
+    async def finish(self) -> None:
+        """Also records whether the clients have talked to the nodes. A node that is down leaves its own obligation open."""
+        session = self.session
+        if not await session.world.absent() and (formed := await session.cluster.formation.prove_again()):
+            session.recorder.observe("formation", to_builtins(formed))
+        session.recorder.observe("connections", to_builtins(sockets.summarize()))

@@ -12,26 +12,25 @@ import msgspec
 from sunder.checkers.health.members import UNTESTED
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.interpreter import RETRY_NS
-from sunder.harness.core.keys.reads import begin_at
+from sunder.harness.core.interpreter import RETRY_NS, begin_at
 from sunder.harness.core.participant import Participant
-from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.harness.core.spec.parts import Replication, Tolerance
+from sunder.harness.core.spec.test import Test
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import SECOND
 from sunder.nemeses.process import Pause, Resume
 from sunder.timeline.observations import MAJORITY_WRITE, MajorityWrite
 
 
-class MemberProof(Participant):
-    @classmethod
-    def is_needed(cls, session: Session) -> bool:
-        can_fail_over = Tolerance.of(session.database).fails_over and len(session.world.nodes) > 2
-        # Without faults, the user expects that sunder leaves the nodes alone. A shrunk schedule may have lost its faults.
-        may_pause = bool(session.test.families) or session.test.schedule is not None
-        return can_fail_over and may_pause and not compares_digests(session.database)
+def needs_member_proof(test: Test) -> bool:
+    can_fail_over = Tolerance.of(test.database).fails_over and len(test.nodes) > 2
+    # Without faults, the user expects that sunder leaves the nodes alone. A shrunk schedule may have lost its faults.
+    may_pause = bool(test.families) or test.schedule is not None
+    return can_fail_over and may_pause and not compares_digests(test.database)
 
+
+class MemberProof(Participant):
     async def finish(self) -> None:
         session, nodes = self.session, self.session.world.nodes
         if reason := await self._explain_impossible():

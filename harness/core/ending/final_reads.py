@@ -4,28 +4,25 @@ import asyncio
 from collections.abc import Sequence
 
 from sunder.harness.core.cluster.formation import REFUSAL_S
-from sunder.harness.core.keys.reads import read_keys
+from sunder.harness.core.keys.reads import count_readers, read_keys
 from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import WHOLE_READS
+from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Replication, Timing
 from sunder.history.generator import SECOND
 from sunder.history.op import READER
 
 
-async def read_final_state(session: Session, watcher: Watcher, late_keys: Sequence[str]) -> None:
-    """Reads the state of every node, then every key through the cluster, then the state of every node again.
-
-    `late_keys` are those that clients used after the heal.
-    """
-    keys = [*dict.fromkeys([*session.list_final_keys(), *late_keys])]
-    await session.inspector.before_final_reads(keys)
+async def read_final_state(
+    session: Session, keys: Sequence[str], inspector: Inspector, watcher: Watcher
+) -> None:
+    """Reads the state of every node, then every key through the cluster, then the state of every node again."""
+    await inspector.before_final_reads(keys)
     await _read(session, await _read_through_every_node(session, keys), READER, session.world.nodes)
-    for source in session.inspector.follow_repairs():
+    for source in inspector.follow_repairs():
         await watcher.await_agreement(source, is_owed=watcher.promise.must_agree, shares_rest=True)
-    await session.inspector.after_final_reads()
-    if session.test.world.pacing.polls_nodes:
-        await session.nemesis.probes.probe()  # a node may have exited since the recovery
+    await inspector.after_final_reads()
 
 
 async def _read_through_every_node(session: Session, keys: Sequence[str]) -> list[str]:
@@ -61,7 +58,7 @@ async def _read(
     changes_nothing = session.workload.final_f in WHOLE_READS
     clients = [
         session.open_client(f"{name}/{number}" if number else name, nodes, keeps_connection=changes_nothing)
-        for number in range(session.test.world.pacing.readers_max)
+        for number in range(count_readers(session))
     ]
     seconds = Timing.of(session.database).last_read_seconds
     if is_brief:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.interpreter import RETRY_NS
-from sunder.harness.core.keys.keys import can_retire
+from sunder.harness.core.keys.keys import Keys, can_retire
 from sunder.harness.core.keys.new_keys import explain_unusable_keys
 from sunder.harness.core.keys.reads import audit
 from sunder.harness.core.session import Session
@@ -32,7 +32,7 @@ OPERATIONS_MAX = 60
 """After this many operations, clients go on only while a kind of operation fails with an error."""
 
 
-async def perform_every_kind(session: Session) -> list[str]:
+async def perform_every_kind(session: Session, keys: Keys) -> list[str]:
     """Sends operations of the session's workload, one at a time. Returns the keys to compare and to read.
 
     Operations that replace a value use a new key, so that the final reads still see the effects of the faults.
@@ -44,7 +44,7 @@ async def perform_every_kind(session: Session) -> list[str]:
     generator = skip_operations(workload.generator(options), FIRST)
     if generator is None or workload.proves_recovery or (test.schedule and test.schedule.keys):
         return []
-    has_new_key = overwrites and await _can_use_new_key(session)
+    has_new_key = overwrites and await _can_use_new_key(session, keys)
     if overwrites and not has_new_key:
         await audit(session, workload.keys(options))  # read the keys first, because a write could hide a loss
     if is_direct:  # the client may lack the methods that its own `load` never chooses
@@ -82,10 +82,10 @@ async def perform_every_kind(session: Session) -> list[str]:
     return [*dict.fromkeys(used)]
 
 
-async def _can_use_new_key(session: Session) -> bool:
-    if session.keys.are_fixed:
+async def _can_use_new_key(session: Session, keys: Keys) -> bool:
+    if keys.are_fixed:
         return False
     # If this run retires keys, `NewKeyProof` has already shown that new keys work. A database with an inspector is not
     # tested, because the inspector would find the test's keys, which the history does not explain.
-    is_known = session.keys.lifetime is not None or not Replication.of(session.database).read_every_node
+    is_known = keys.lifetime is not None or not Replication.of(session.database).read_every_node
     return is_known or not await explain_unusable_keys(session)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.live_judging import USUAL_RATE_MAX, is_long
 from sunder.harness.core.spec.parts import Replication
-from sunder.history.generator import NEVER, SECOND, Ask, Generator
+from sunder.history.generator import SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
 from sunder.history.own_keys import is_idle_key
 from sunder.machine.draws import Draws
@@ -54,11 +54,6 @@ CLOCK_SECONDS = 8
 Each restart may add an entry to the clock, and a truncated clock excuses old siblings. The lasting keys still test that.
 """
 
-SAMPLE_KEYS = 3_000
-"""If 1 % of all keys are lost, a sample of this size misses the loss less than once in 10^13 runs."""
-
-TRANSACTION_KEYS_MAX = 100
-
 LATEST_KEYS = 100
 """In a run that is judged live, this many of the latest retired keys count as those of the round."""
 
@@ -66,9 +61,6 @@ OLDER_KEYS = 20
 """After each round, this many keys that the round has not written are read too."""
 
 ACKNOWLEDGED_KEYS = 8
-
-RECENT_NS = 30 * SECOND
-"""A fault may destroy writes that are this old, such as those that the kernel has not synced."""
 
 
 def can_retire(workload: Workload) -> bool:
@@ -95,8 +87,7 @@ def choose_lifetime(test: Test, last_fault: Callable[[], object], *, is_judged_l
             return replace(
                 usual, key_ns=max(KEY_NS_MIN, int(least * SECOND / min(test.rate, USUAL_RATE_MAX)))
             )
-        usual = replace(usual, ns=test.time_ns * test.keys // KEYS_MAX)
-        return replace(usual, epoch=last_fault) if test.pace.renews_keys else usual
+        return replace(usual, ns=test.time_ns * test.keys // KEYS_MAX, epoch=last_fault)
     if is_judged_live:
         return usual
     if test.time_seconds <= SAME_KEYS_SECONDS_MAX:
@@ -121,19 +112,18 @@ def _hides_lost_writes(test: Test, workload: Workload) -> bool:
 
 
 class Keys:
-    """Follows the keys of a run. `note` must get all events of its history.
+    """Follows the keys of a run. `note` must get all events of its history."""
 
-    If the run `is_judged_live`, only a sample of the retired keys stays in memory.
-    """
+    is_judged_live = False
 
-    def __init__(self, test: Test, *, is_judged_live: bool) -> None:
-        self._test, self._draw, self._is_judged_live = test, Draws(test.seed), is_judged_live
+    def __init__(self, test: Test) -> None:
+        self._test, self._draw = test, Draws(test.seed)
         self._reads = {part.final_f for part in parts_of(test.workload) if not part.has_transactions}
         # A replay takes its keys from its schedule. It needs the lifetime only so that it tests new keys first, as the
         # original run did.
         was_judged_live = test.schedule is not None and is_long(test)
         self.lifetime = choose_lifetime(
-            test, lambda: self.disturbed_ns, is_judged_live=is_judged_live or was_judged_live
+            test, self._find_epoch, is_judged_live=self.is_judged_live or was_judged_live
         )
         self.are_fixed = False
         self.events = self._rounds = 0
@@ -153,10 +143,14 @@ class Keys:
         self._generations: dict[int, list[Any]] = {}
         """The keys of each generation that has not retired."""
         self._sample: list[tuple[bool, int, Any]] = []
-        """A sample of the retired keys, as a heap.
+        """A sample of the keys that a soak has forgotten, as a heap.
 
         It prefers keys that retired soon after a fault, and is otherwise random.
         """
+
+    def _find_epoch(self) -> object:
+        """Each fault begins a new generation."""
+        return self.disturbed_ns
 
     def fix(self) -> None:
         """Lets the run keep its first keys, because the client cannot use others."""
@@ -169,7 +163,7 @@ class Keys:
         parts = [part for part in parts_of(self._test.workload) if can_retire(part)]
         names = [key for part in parts for key in part.keys(self._test.workload_options)]
         moving = [f for part in parts for f in part.operations]
-        return retire_keys(operations, self.lifetime, names, moving, also_others=self._is_judged_live)
+        return retire_keys(operations, self.lifetime, names, moving, also_others=self.is_judged_live)
 
     def note(self, events: Sequence[Op]) -> None:
         running, used = self._running, self.used
@@ -211,52 +205,19 @@ class Keys:
         moved = (name for name in reversed(self._generations[newest]) if name.startswith(f"{key}-"))
         return next(moved, key if key in self.used else in_generation(Ask("", key), newest).key)
 
-    # Retired keys
-
-    @property
-    def generations(self) -> int:
-        """The number of generations that have not retired."""
-        return len(self._generations)
-
-    def retire(self, now_ns: int) -> tuple[int, list[Any]] | None:
-        """Returns the oldest generation that all clients have left, with its keys. Returns None if there is none."""
-        busy = (generation_of(key) for key in self._list_busy())
-        newest = max(self._generations, default=0)
-        oldest = min(self._generations, default=NEVER)
-        if oldest >= min([newest, *(each for each in busy if each is not None)]):
-            return None
-        keys = self._generations.pop(oldest)
-        is_disturbed = now_ns - self.disturbed_ns < RECENT_NS
-        for key in keys:
-            del self.used[key]
-            self.written_ns.pop(key, None)
-        keys = self._thin_out(keys)
-        for key in keys:
-            add = heapq.heappush if len(self._sample) < SAMPLE_KEYS else heapq.heappushpop
-            add(self._sample, (is_disturbed, self._draw("audit", key), key))
-        return oldest, keys
-
     def list_retired(self) -> list[Any]:
         """Returns the sample of the retired keys. Those that were near a fault come first."""
         return [key for *_, key in sorted(self._sample, reverse=True)]
 
-    def _list_busy(self) -> Iterable[Any]:
-        return (key for op in self._running.values() for key in list_keys(op))
-
     # What to read
 
-    def choose_for_round(self, workload: Workload, count: int, *, is_loaded: bool) -> list[Any]:
-        """Returns at most `count` keys that nobody is writing: those of this round, and some older ones.
-
-        If the cluster `is_loaded`, clients keep writing, so only keys of earlier generations are chosen.
-        """
-        writing = (op for op in self._running.values() if op.f not in self._reads)
-        busy = {key for op in writing for key in list_keys(op)}
-        free = [key for key in self._list_used(workload) if key not in busy and not is_idle_key(key)]
-        if is_loaded:
-            newest = max(self._generations, default=0)
-            free = [key for key in free if generation_of(key) not in (None, newest)]
-        retired = [key for *_, key in self._sample]
+    def choose_for_round(
+        self,
+        workload: Workload,
+        count: int,
+    ) -> list[Any]:
+        """Returns at most `count` keys that nobody is writing: those of this round, and some older ones."""
+        free, retired = self._list_free(workload), [key for *_, key in self._sample]
         latest = heapq.nlargest(
             min(count // 2, LATEST_KEYS), retired, key=lambda key: generation_of(key) or 0
         )
@@ -265,6 +226,11 @@ class Keys:
         older = min(OLDER_KEYS, count // 4)
         own = [*self._shuffle(self.written_ns.keys() & free), *latest][: count - older]
         return [*own, *self._shuffle({*free, *retired} - {*own})[: min(OLDER_KEYS, count - len(own))]]
+
+    def _list_free(self, workload: Workload) -> list[Any]:
+        writing = (op for op in self._running.values() if op.f not in self._reads)
+        busy = {key for op in writing for key in list_keys(op)}
+        return [key for key in self._list_used(workload) if key not in busy and not is_idle_key(key)]
 
     def _list_used(self, workload: Workload) -> list[Any]:
         return [key for key, f in self.used.items() if f in workload.operations]
@@ -276,9 +242,10 @@ class Keys:
         self.written_ns, self.siblings = {}, {}
         self._rounds += 1
 
-    def list_final(self, workload: Workload, *, chooses_keys: bool) -> list[Any]:
-        """Returns the keys to read at the end. `chooses_keys` says that the client's own `load` may name any key."""
+    def list_final(self, workload: Workload) -> list[Any]:
+        """Returns the keys to read at the end."""
         test = self._test
+        chooses_keys = callable(test.database.client.load)  # it may name any key
         if test.schedule is not None and test.schedule.keys:
             return list(test.schedule.keys)
         usual = workload.keys(test.workload_options)
@@ -287,12 +254,7 @@ class Keys:
             return [*usual, *filter(is_idle_key, used)]
         if workload.has_transactions or any(generation_of(key) is not None for key in used):
             usual = [] if used else usual
-        return [
-            *dict.fromkeys([*usual, *self._thin_out(used), *(self.wanted if self._is_judged_live else ())])
-        ]
+        return [*dict.fromkeys([*usual, *self._choose_final(used)])]
 
-    def _thin_out(self, keys: list[Any]) -> list[Any]:
-        """Leaves out most keys of transactions in a run that is judged live, where each generation has thousands of them."""
-        if not self._is_judged_live or not self._test.workload.has_transactions:
-            return keys
-        return keys[:: max(1, -(-len(keys) // TRANSACTION_KEYS_MAX))]
+    def _choose_final(self, used: list[Any]) -> list[Any]:
+        return used

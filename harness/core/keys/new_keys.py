@@ -13,10 +13,14 @@ from msgspec.structs import replace
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.interpreter import RETRY_NS, OwnClient
+from sunder.harness.core.keys.keys import Keys, can_retire
 from sunder.harness.core.keys.reads import ask_for
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.parts import Replication
+from sunder.history.controls import Controls
 from sunder.history.generator import SECOND, Ask, sequence, skip_operations
-from sunder.history.op import READER
+from sunder.history.op import READER, SAME_KEYS
 from sunder.workloads.keys import answer_of, find_written_key
 
 SUFFIX = "999999-w999999999"
@@ -81,3 +85,29 @@ def _add_suffix(ask: Ask) -> Ask:
     if ask.key is not None:
         return replace(ask, key=ask.key + SUFFIX)
     return replace(ask, value=[(f, key + SUFFIX, value) for f, key, value in ask.value])
+
+
+class NewKeyProof(Participant):
+    """Proves that the user's client can use a new key, before any key retires. Otherwise, the run keeps its first keys."""
+
+    def __init__(self, session: Session, keys: Keys) -> None:
+        super().__init__(session)
+        self._keys = keys
+
+    async def set_up(self) -> None:
+        controls = Controls()
+        with controls.timing("new keys", lambda: self.session.world.now_ns() / SECOND):
+            for part in self.session.parts():
+                if can_retire(part.workload) and (problem := await explain_unusable_keys(part)):
+                    self._keys.fix()
+                    self.session.recorder.observe(SAME_KEYS, problem)
+                    break
+        controls.record(self.session.recorder)
+
+
+def has_new_keys(session: Session, keys: Keys) -> bool:
+    """Whether the client is known to work with keys of sunder's choice."""
+    cluster = session.cluster
+    if session.test.world.simulated or not Replication.of(session.database).read_every_node:
+        return True
+    return bool(cluster.controls.passed.get("clients")) and not keys.are_fixed

@@ -30,10 +30,6 @@ SAMPLE_MAX = 500
 
 
 class Preload(Participant):
-    @classmethod
-    def is_needed(cls, session: Session) -> bool:
-        return bool(session.test.preload_mb)
-
     async def set_up(self) -> None:
         """Writes values until the database has the size that the user wants. The history does not contain them.
 

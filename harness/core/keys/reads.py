@@ -6,16 +6,16 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from sunder.harness.core.interpreter import OwnClient, is_ok, perform_all
+from sunder.harness.core.interpreter import OwnClient, begin_at, is_ok, perform_all
 from sunder.harness.core.session import Session
-from sunder.history.generator import Ask
+from sunder.history.generator import NEVER, Ask
 from sunder.history.op import AUDITOR
 
 KEYS_PER_READER = 10
 
 
-def count_readers(session: Session, keys: int) -> int:
-    """Returns how many reads of this many keys run at the same time."""
+def count_readers(session: Session, keys: int = NEVER) -> int:
+    """Returns how many reads of this many keys run at the same time through one node."""
     return min(session.test.world.pacing.readers_max, keys // KEYS_PER_READER + 1)
 
 
@@ -24,16 +24,6 @@ def ask_for(session: Session, key: Any, **meta: Any) -> Ask:
     if meta.get("final"):  # the invoker completes a final read itself
         return Ask(session.workload.final_f, key, None, meta)
     return replace(session.workload.make_read(key, session.test.workload_options), meta=meta)
-
-
-def begin_at(nodes: Sequence[str], first: int) -> tuple[str, ...]:
-    """Returns the nodes in the order in which a client tries them.
-
-    >>> begin_at(["n1", "n2", "n3"], 4)
-    ('n2', 'n3', 'n1')
-    """
-    first %= len(nodes)
-    return (*nodes[first:], *nodes[:first])
 
 
 async def read_keys(

@@ -7,6 +7,10 @@ seed stops at the same moment. On real nodes, the clients go on.
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.logs.watch import AlarmWatch
+from sunder.harness.core.monitoring.polling import Polling
+from sunder.harness.core.nemesis.plan import Plan
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.harness.judging.live import Question
@@ -27,11 +31,11 @@ So the run asks again only when the history has grown by this factor, in events 
 
 
 class FailFast(Participant):
-    _due_events = _due_ns = 0.0
+    """Asks a judge that works in windows, so that each question costs little."""
 
-    @classmethod
-    def is_needed(cls, session: Session) -> bool:
-        return session.test.fail_fast and session.judge is not None and session.test.schedule is None
+    def __init__(self, session: Session, alarms: AlarmWatch) -> None:
+        super().__init__(session)
+        self._alarms = alarms
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -41,21 +45,11 @@ class FailFast(Participant):
     async def end_round(self) -> None:
         session = self.session
         await session.world.processes(recovered=False)
-        await session.alarms.poll()
+        await self._alarms.poll()
         await self._judge_nodes()
-        if not session.has_windows and session.test.world.deterministic:  # real clients would have to wait
-            await self._stop_if_found("anomaly")
 
     async def _await_anomaly(self) -> bool:
-        session, now_ns = self.session, self.session.world.now_ns()
-        if session.has_windows or session.keys.events > self._due_events or now_ns > self._due_ns:
-            self._due_events, self._due_ns = GROWTH * session.keys.events, GROWTH * now_ns + SECOND
-            await self._stop_if_found("anomaly")
-        # The round may be stuck waiting for a dead node.
-        if session.nemesis.plan.is_settling and not session.has_windows:
-            if not session.test.world.pacing.polls_nodes:
-                await session.alarms.poll()
-            await self._judge_nodes()
+        await self._stop_if_found("anomaly")
         return False
 
     async def _judge_nodes(self) -> None:
@@ -63,8 +57,8 @@ class FailFast(Participant):
 
         Call this only after the faults of a round, because those may excuse them.
         """
-        if self.session.alarms.has_news:
-            self.session.alarms.has_news = False
+        if self._alarms.has_news:
+            self._alarms.has_news = False
             await self._stop_if_found("nodes")
 
     async def _stop_if_found(self, question: Question) -> None:
@@ -73,21 +67,47 @@ class FailFast(Participant):
             self.session.stopping.set()
 
 
+class FailFastOnPrefix(FailFast):
+    """Asks a judge that checks the whole history each time."""
+
+    def __init__(
+        self, session: Session, alarms: AlarmWatch, polling: Polling, plan: Plan, keys: Keys
+    ) -> None:
+        super().__init__(session, alarms)
+        self._polling, self._plan, self._keys = polling, plan, keys
+        self._due_events = self._due_ns = 0.0
+
+    async def end_round(self) -> None:
+        await super().end_round()
+        if self.session.test.world.deterministic:  # real clients would have to wait
+            await self._stop_if_found("anomaly")
+
+    async def _await_anomaly(self) -> bool:
+        events, now_ns = self._keys.events, self.session.world.now_ns()
+        if events > self._due_events or now_ns > self._due_ns:
+            self._due_events, self._due_ns = GROWTH * events, GROWTH * now_ns + SECOND
+            await self._stop_if_found("anomaly")
+        if self._plan.is_settling:  # the round may be stuck waiting for a dead node
+            await self._polling.update_alarms()
+            await self._judge_nodes()
+        return False
+
+
 class FailFastAtEnd(Participant):
     """Stops a replayed schedule with `fails_fast` before its final heal, if it has failed.
 
     Otherwise, the final reads could make the checkers classify the failure differently.
     """
 
-    @classmethod
-    def is_needed(cls, session: Session) -> bool:
-        return session.judge is not None and session.test.schedule is not None
+    def __init__(self, session: Session, alarms: AlarmWatch) -> None:
+        super().__init__(session)
+        self._alarms = alarms
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
         yield
         session = self.session
         await session.world.processes(recovered=False)
-        await session.alarms.poll()
+        await self._alarms.poll()
         if (await session.ask_judge("nodes")).anomaly or (await session.ask_judge("any anomaly")).anomaly:
             session.stopping.set()

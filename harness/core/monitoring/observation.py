@@ -1,6 +1,7 @@
 """Records the state of the cluster in the background, from the first operation until the system has recovered."""
 
 import asyncio
+from collections.abc import Callable
 from contextlib import aclosing
 from typing import Any, cast
 
@@ -8,10 +9,11 @@ import msgspec
 
 from sunder.checkers.health.properties import Calls, explain_stop
 from sunder.harness.core.cluster.leaders import POLL_S
-from sunder.harness.core.monitoring.usage import is_sampled, record_usage
-from sunder.harness.core.rounds.load import Load
+from sunder.harness.core.monitoring.polling import Polling
+from sunder.harness.core.monitoring.usage import record_usage
+from sunder.harness.core.nemesis.probes import Probes
 from sunder.harness.core.session import Session
-from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS
+from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Inspector
 from sunder.harness.core.spec.properties import Violated, properties_of
 from sunder.workloads.connection import Definite, Indefinite
 
@@ -26,14 +28,10 @@ UNREADABLE_APART_NS = 1_000_000_000
 
 
 class Observation:
-    """Records the state of all nodes and links, their resources, the user's properties, and what the inspector sees. Reports the progress.
+    """Records the user's properties and the nodes' resources, and on request the state of the cluster."""
 
-    If `test.observes` is False, records only the user's own properties.
-    """
-
-    def __init__(self, session: Session, load: Load) -> None:
-        self._session = session
-        self._load = load
+    def __init__(self, session: Session, polling: Polling) -> None:
+        self._session, self._polling = session, polling
         self._goes_on = True
         self._properties = properties_of(session.cluster.client)
         self._tasks: list[Any] = []
@@ -57,19 +55,20 @@ class Observation:
                 )
                 for node in session.world.nodes
             ]
-        if is_sampled(session.test):
+        if session.test.world.measures and self._polling.samples_usage:
             self._sampling = [
                 session.world.spawn(record_usage(session, node), name=f"usage-{node}")
                 for node in (*session.world.nodes, *session.test.supporting_nodes)
             ]
-        if session.test.observes:
-            self._tasks = [
-                session.world.spawn(
-                    session.inspector.watch(node, lambda: self._goes_on), name=f"observe-{node}"
-                )
-                for node in session.world.nodes
-            ]
-            session.world.spawn(self._observe_cluster(), name="watch")
+
+    def watch_cluster(self, inspector: Inspector, probes: Probes, on_turn: Callable[[], None]) -> None:
+        """Records the state of all nodes and links, and what the inspector sees. Calls `on_turn` after each look."""
+        world = self._session.world
+        self._tasks = [
+            world.spawn(inspector.watch(node, lambda: self._goes_on), name=f"observe-{node}")
+            for node in world.nodes
+        ]
+        world.spawn(self._observe_cluster(probes, on_turn), name="watch")
 
     async def stop(self, *, wait: bool = True) -> None:
         """Stops the observations. By default, waits until those in progress have ended."""
@@ -144,7 +143,7 @@ class Observation:
                         self._record_call(node, name, problem)
                 await asyncio.sleep(POLL_S)
 
-    async def _observe_cluster(self) -> None:
+    async def _observe_cluster(self, probes: Probes, on_turn: Callable[[], None]) -> None:
         """Records the state of all nodes and links, and reports the progress."""
         session = self._session
         turn = 0
@@ -152,6 +151,6 @@ class Observation:
             await session.world.sleep(OBSERVE_EVERY_NS)
             turn += 1
             if self._goes_on and turn % STATE_EVERY_OBSERVATIONS == 0:
-                await session.nemesis.probes.probe()
+                await probes.probe()
             session.report_progress()
-            self._load.continue_with_next_seed()
+            on_turn()

@@ -13,10 +13,9 @@ EVERY_NS = 5_000_000_000
 LIMITED_EVERY_NS = 500_000_000
 
 
-def is_sampled(test: Test) -> bool:
-    """Whether a run samples its nodes."""
-    is_limited = any(name in SAMPLED for name in test.limits.by_resource())
-    return bool(test.world.measures) and (is_limited or test.world.pacing.polls_nodes)
+def has_limits(test: Test) -> bool:
+    """Whether the user has limited a resource that is sampled."""
+    return any(name in SAMPLED for name in test.limits.by_resource())
 
 
 async def record_usage(session: Session, node: str) -> None:

@@ -9,10 +9,13 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
+import msgspec
+
 from sunder.checkers.health.restore import RestoredCanary
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.cluster.canaries import Canary
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.fault import Fault
@@ -137,3 +140,14 @@ async def restored_canaries(cluster: RunningCluster, nodes: list[str]) -> list[R
             await asyncio.sleep(5 * POLL_S)
 
     return [await await_canary(taken) for taken in cluster.restored]
+
+
+class Restores(Participant):
+    """Records whether each restore has brought back the canary of its backup."""
+
+    async def finish(self) -> None:
+        session = self.session
+        absent = await session.world.absent()
+        present = [node for node in session.world.nodes if node not in absent]
+        for canary in await restored_canaries(session.cluster, present):
+            session.recorder.observe("restored", msgspec.to_builtins(canary))

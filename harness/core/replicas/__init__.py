@@ -1,13 +1,13 @@
-"""The sources with which the watcher (core/replicas/watcher.py) observes the replicas.
+"""Observes the replicas. Start with `watcher.py`, which polls them through *sources*.
 
 sunder uses all means that the database has. The first one follows each heal:
 
 | the database has          | the source                       | a convergence time has           |
 |---------------------------|----------------------------------|----------------------------------|
 | an inspector of its own   | its change log, and inspected.py | what that inspector can tell     |
-| the method `read_replica` | reads.py                         | bounds, the node and the key     |
-| the method `digest`       | digests.py, and members.py       | bounds, and the node             |
-| only ordinary reads       | core/replicas/answers.py           | only the time until answers agree |
+| the method `read_replica` | replica_reads.py                 | bounds, the node and the key     |
+| the method `digest`       | digests.py, member_digests.py    | bounds, and the node             |
+| only ordinary reads       | answers.py                       | only the time until answers agree |
 
 `control.py` proves that the client's methods show single nodes. `ledger.py` tells which writes a replica lacks.
 `polls.py` keeps the replica reads for the report of a red run.
@@ -25,21 +25,18 @@ from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.guarantees import compares_digests
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Replication
-from sunder.history.op import Header
 from sunder.history.recorder import Recorder
 
 
-def open_inspector(cluster: RunningCluster, recorder: Recorder, header: Header, ledger: Ledger) -> Inspector:
+def open_inspector(
+    cluster: RunningCluster, recorder: Recorder, promise: Promise, ledger: Ledger, *, uses_digests: bool
+) -> Inspector:
     """Returns the inspector of a run. Raises UsageError if the client does not say which nodes store a key, but must."""
-    test, database = cluster.test, cluster.database
+    database, digests = cluster.database, None
     own = Diagnostics.of(database).inspector
     if own is not Inspector or len(cluster.world.nodes) < 2:
         return own(cluster, recorder)
-    promise = Promise.of(cluster, header)
-    # Digests are expensive. A search saves them if they would only measure a database that reads cannot repair.
-    is_needed = promise.reads_may_repair or promise.limit_seconds or not test.pace.saves_cpu
-    digests = None
-    if compares_digests(database) and "digests" not in header.waived and is_needed:
+    if compares_digests(database) and uses_digests:
         digests = Digests(cluster, recorder, ledger, reads_may_repair=promise.reads_may_repair)
     if workload := find_readable_workload(cluster):
         copies = Replication.of(database).replicas

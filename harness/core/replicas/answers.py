@@ -88,7 +88,7 @@ class Answers(Comparison):
     """Compares the nodes' answers for some keys. Each key comes with the session of its workload.
 
     It waits for the `expected` nodes. Any other node may refuse reads, as a standby does. With `lacks_write`, it also waits
-    while no node shows an acknowledged write.
+    while no node shows an acknowledged write. `written_ns` says when the last write of each key ended.
     """
 
     means = "answers"
@@ -99,6 +99,7 @@ class Answers(Comparison):
         keys: Sequence[tuple[Session, str]],
         *,
         rest: Moment | None = None,
+        written_ns: Mapping[str, int] = {},
         expected: Collection[str] = (),
         lacks_write: LacksWrite | None = None,
         is_judged: bool = False,
@@ -106,6 +107,7 @@ class Answers(Comparison):
     ) -> None:
         super().__init__()
         self._session, self._world, self._rest = session, session.world, rest
+        self._written_ns = written_ns
         self._expected, self._lacks_write, self._is_judged = expected, lacks_write, is_judged
         needed = CONFIRMATIONS if is_judged and not are_replicas_equal else 1
         self._keys = [_Key(part, key, needed) for part, key in keys]
@@ -181,7 +183,7 @@ class Answers(Comparison):
 
     def _find_delay_ns(self, key: _Key) -> int:
         """Returns how long after the rest began the last write of a key ended. Its time counts from there."""
-        return max(0, self._session.keys.written_ns.get(key.name, 0) - self._rest.at_ns) if self._rest else 0
+        return max(0, self._written_ns.get(key.name, 0) - self._rest.at_ns) if self._rest else 0
 
     async def _find_serving_nodes(self) -> None:
         """Tries the nodes that have not answered yet. If one of them does, all keys must be compared again."""

@@ -3,30 +3,33 @@
 from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import asynccontextmanager
 
+from sunder.harness.core.keys.keys import Keys
 from sunder.harness.core.replicas import member_digests
 from sunder.harness.core.replicas.answers import Answers, LacksWrite
 from sunder.harness.core.replicas.inspected import Comparison, Differences
+from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.session import Session
-from sunder.harness.core.spec.inspector import Moment
+from sunder.harness.core.spec.inspector import Inspector, Moment
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import SECOND
 from sunder.workloads.requests import StoreWorkload
 
-LOADED_SHARE_MAX = 0.05
-"""The largest share of a soak that is spent on comparing members. A digest of much data is slow, and keeps the node busy."""
-
-Keys = Sequence[tuple[Session, str]]
-"""Keys, each with the session of its workload."""
+ComparedKeys = Sequence[tuple[Session, str]]
+"""ComparedKeys, each with the session of its workload."""
 
 
 class Comparisons:
-    def __init__(self, session: Session, watcher: Watcher) -> None:
+    members, stage = member_digests.Members, "round"
+    """The source that compares the members after a round, and the stage that it records."""
+
+    def __init__(
+        self, session: Session, keys: Keys, inspector: Inspector, ledger: Ledger, watcher: Watcher
+    ) -> None:
         self._session, self._watcher, self._promise = session, watcher, watcher.promise
+        self._keys, self._inspector, self._ledger = keys, inspector, ledger
         self._without_digest = set[str]()
         """The members that have given no digest during a whole comparison. Later rounds do not wait for them."""
-        self._loaded_ns = 0
-        """The time that comparisons of members have taken while clients worked."""
 
     @property
     def _are_replicas_equal(self) -> bool:
@@ -39,27 +42,21 @@ class Comparisons:
 
     @asynccontextmanager
     async def comparing(
-        self, keys: Keys, rest: Moment, lacks_write: LacksWrite | None, *, is_last: bool
+        self, keys: ComparedKeys, rest: Moment, lacks_write: LacksWrite | None, *, is_last: bool
     ) -> AsyncGenerator[Comparison]:
         """Compares the answers for these keys, or else what an inspector sees. Wait for the nodes inside this context.
 
         Its end waits for the comparison. The one that `is_last` also waits for nodes that may differ, because the final
         reads must judge every key.
         """
-        session, inspector = self._session, self._session.inspector
+        session = self._session
         comparison, is_owed = Comparison(), is_last and lacks_write is not None and bool(keys)
         if keys:
             keys = [each for each in keys if self._may_differ(*each)] or keys
             expected = () if is_last else self._list_expected()
             comparison = self.open_answers(keys, lacks_write, rest, expected, is_owed=is_owed)
-        elif inspector.sees_differences and (session.test.observes or not is_last):
-            is_loaded = session.is_soak and not is_last
-            comparison = Differences(
-                inspector,
-                is_loaded=is_loaded,
-                repairs_itself=Replication.of(session.database).converges,
-                settles=self._promise.judges_losses and not (is_loaded or is_last),
-            )
+        elif self._inspector.sees_differences and (session.test.observes or not is_last):
+            comparison = self._open_differences(is_last=is_last)
         watching = self._watcher.compare(comparison, rest, is_owed=is_owed or self.must_agree(comparison))
         task = session.world.spawn(watching, name="comparison")
         try:
@@ -69,9 +66,16 @@ class Comparisons:
         finally:
             task.cancel()
 
+    def _open_differences(self, *, is_last: bool) -> Differences:
+        return Differences(
+            self._inspector,
+            repairs_itself=Replication.of(self._session.database).converges,
+            settles=self._promise.judges_losses and not is_last,
+        )
+
     def open_answers(
         self,
-        keys: Keys,
+        keys: ComparedKeys,
         lacks_write: LacksWrite | None,
         rest: Moment | None = None,
         expected: Collection[str] = (),
@@ -82,13 +86,16 @@ class Comparisons:
             self._session,
             keys,
             rest=rest,
+            written_ns=self._keys.written_ns,
             expected=expected,
             lacks_write=lacks_write,
             is_judged=is_owed or self._promise.must_agree,
             are_replicas_equal=rest is not None and self._are_replicas_equal,
         )
 
-    async def await_answers(self, keys: Keys, lacks_write: LacksWrite | None, *, is_last: bool) -> Answers:
+    async def await_answers(
+        self, keys: ComparedKeys, lacks_write: LacksWrite | None, *, is_last: bool
+    ) -> Answers:
         """Compares the answers for some further keys, without timing them."""
         is_owed = is_last and lacks_write is not None
         answers = self.open_answers(keys, lacks_write, is_owed=is_owed)
@@ -99,11 +106,9 @@ class Comparisons:
         return answers
 
     def _may_differ(self, part: Session, key: str) -> bool:
-        """A value in a key that no client has written is a phantom, which later reads show. A soak forgets old writes."""
-        is_followed = (
-            self._are_replicas_equal and isinstance(part.workload, StoreWorkload) and not part.is_soak
-        )
-        return key in part.ledger or not is_followed
+        """A value in a key that no client has written is a phantom, which later reads show."""
+        is_followed = self._are_replicas_equal and isinstance(part.workload, StoreWorkload)
+        return key in self._ledger or not is_followed
 
     def _list_expected(self) -> Collection[str]:
         """If every node has served reads before the first fault, none of them is a standby."""
@@ -113,19 +118,17 @@ class Comparisons:
 
     async def compare_members(self, number: int) -> str:
         """Compares the digests of the members after a round. Returns why the run cannot go on, or ""."""
-        session, began_ns = self._session, self._session.world.now_ns()
-        is_due = self._loaded_ns <= began_ns * LOADED_SHARE_MAX and "digests" not in session.header.waived
-        if not (is_due and member_digests.are_compared(session.test)):
+        session = self._session
+        if "digests" in session.header.waived or not member_digests.are_compared(session.test):
             return ""
-        source = member_digests.Members(
+        source = self.members(
             session.cluster,
             session.recorder,
-            {"stage": "loaded" if session.is_soak else "round", "round": number},
+            {"stage": self.stage, "round": number},
             limit_ns=self._promise.recovery_seconds * SECOND,
             excused=self._without_digest,
         )
         await self._watcher.await_agreement(source)
-        self._loaded_ns += (session.world.now_ns() - began_ns) * session.is_soak
         self._without_digest.update(source.list_without_digest())
         return (
             "" if source.has_agreed else "the members did not report the same digest within the recovery time"

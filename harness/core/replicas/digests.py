@@ -121,7 +121,7 @@ class EqualDigests(Source):
         has_positions = self._digests.is_ordered and all(
             said.position is not None for said in latest.values()
         )
-        arrived = find_arrivals(self._answers, is_loaded=has_positions)
+        arrived = find_arrivals(self._answers, by_position=has_positions)
         if len(arrived) == len(self.nodes):
             await self._end()
             return
@@ -146,8 +146,9 @@ class EqualDigests(Source):
 
     @property
     def _is_vague(self) -> bool:
-        is_loaded = self._loaded_until_ns - self._healed_ns > LOADED_NS_MAX
-        return is_loaded and not self._digests.has_passed_control
+        return (
+            self._loaded_until_ns - self._healed_ns > LOADED_NS_MAX and not self._digests.has_passed_control
+        )
 
     def _note_load(self) -> None:
         ledger = self._digests.ledger
@@ -162,8 +163,8 @@ class EqualDigests(Source):
         agreed_ns = self._now_ns()
         self._set_lag(agreed_ns, is_vague=False)
         if self._is_vague:
-            is_loaded = await self._digests.control(self._connections)
-            is_at_rest = not is_loaded and self._digests.ledger.written_ns <= agreed_ns
+            clients_write = await self._digests.control(self._connections)
+            is_at_rest = not clients_write and self._digests.ledger.written_ns <= agreed_ns
             if is_at_rest:
                 self._note_load()
             self._set_lag(agreed_ns, is_vague=is_at_rest)

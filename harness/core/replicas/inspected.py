@@ -37,27 +37,27 @@ class Comparison(Source):
 
 
 class Differences(Comparison):
-    """Asks which parts of the data differ. If the cluster `is_loaded`, each part only has to be equal once.
+    """Asks which parts of the data differ.
 
     Unless the database `repairs_itself`, no agreement is expected once its hints are delivered. If the comparison `settles`
     keys, it also finds those that have no hint.
     """
 
     means, unit = "digests", "token ranges"
+    counts_once = False
+    """Whether each part only has to be equal once."""
 
-    def __init__(
-        self, inspector: Inspector, *, is_loaded: bool, repairs_itself: bool = True, settles: bool = False
-    ) -> None:
+    def __init__(self, inspector: Inspector, *, repairs_itself: bool = True, settles: bool = False) -> None:
         super().__init__()
         self._inspector, self._now_ns = inspector, inspector.cluster.world.now_ns
-        self._is_loaded, self._repairs_itself, self._settles = is_loaded, repairs_itself, settles
+        self._repairs_itself, self._settles = repairs_itself, settles
         self.nodes = inspector.cluster.world.nodes
         self._unsettled: Collection[str] | None = None
 
     async def poll(self, *, is_last: bool) -> None:
         inspector = self._inspector
         if self.ready_ns != NEVER and not self._repairs_itself:
-            self.is_hopeless = self._is_loaded or await inspector.is_settled()
+            self.is_hopeless = await self._has_finished_repairs()
         await self._compare()
         if self._settles and self.has_agreed:
             # A hint may reach its replica at any time, so the replicas must be equal after the hints were seen.
@@ -65,10 +65,13 @@ class Differences(Comparison):
             differing = await inspector.find_differences()
             self._unsettled = None if differing is None or differing else unsettled
 
+    async def _has_finished_repairs(self) -> bool:
+        return await self._inspector.is_settled()
+
     async def _compare(self) -> None:
         asked_ns = self._now_ns()
         if (found := await self._inspector.find_differences()) is not None:
-            _note_parts(self, found, asked_ns, self._now_ns(), counts_once=self._is_loaded)
+            _note_parts(self, found, asked_ns, self._now_ns(), counts_once=self.counts_once)
 
     def describe(self, lag: Lag, after: After) -> str:
         more = sum(each.lacked_ns == lag.lacked_ns for each in self.lags) - 1
@@ -80,6 +83,15 @@ class Differences(Comparison):
     @property
     def settled_quorum(self) -> Mapping[str, int]:
         return self._inspector.settled_quorum
+
+
+class DifferencesUnderLoad(Differences):
+    """The same while clients write. Then the parts are never all equal, and new hints keep coming."""
+
+    counts_once = True
+
+    async def _has_finished_repairs(self) -> bool:
+        return True
 
 
 class Hints(Source):

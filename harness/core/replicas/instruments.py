@@ -8,37 +8,28 @@ from sunder.harness.core.replicas import control, member_digests
 from sunder.harness.core.replicas.digests import ask_for_digests, connect
 from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.replica_reads import ReplicaInspector
+from sunder.harness.core.session import Session
+from sunder.harness.core.spec.inspector import Inspector
 
 FIRST_DIGEST_ATTEMPTS = 8
 
 
 class Instruments(Participant):
+    """Proves before the first fault that the methods show a write."""
+
+    def __init__(self, session: Session, inspector: Inspector) -> None:
+        super().__init__(session)
+        self._inspector = inspector
+
     async def set_up(self) -> None:
         session = self.session
-        if isinstance(session.inspector, ReplicaInspector):
+        if isinstance(self._inspector, ReplicaInspector):
             try:
-                await control.prove_write_is_shown(session.cluster, self._choose_writer())
+                await control.prove_write_is_shown(session.cluster, _choose_writer(session))
             except control.WrongMethod as problem:
                 raise UsageError(f"`read_replica` does not show a write: {problem}") from None
         if member_digests.are_compared(session.test):
             await self._record_first_digests()
-
-    async def finish(self) -> None:
-        """Cuts off a node. A run that is invalid or lacks a node needs no such proof, and a quick replay saves its time."""
-        session, inspector = self.session, self.session.inspector
-        if not isinstance(inspector, ClientInspector) or session.test.lean or session.has_failed.is_set():
-            return
-        if session.cluster.unusable or await session.world.absent():
-            return
-        try:
-            await control.prove_stale_copy_is_shown(
-                session.cluster, self._choose_writer(), reads_replicas=isinstance(inspector, ReplicaInspector)
-            )
-        except control.WrongMethod as problem:
-            control.record_problem(session.recorder, problem.method, str(problem))
-
-    def _choose_writer(self) -> str:
-        return self.session.cluster.leader_name or self.session.world.nodes[0]
 
     async def _record_first_digests(self) -> None:
         """A digest that is still the same at the end proves nothing."""
@@ -53,3 +44,31 @@ class Instruments(Participant):
                 )
                 return
             await session.world.sleep(member_digests.PAUSE_NS)
+
+
+class StaleCopyProof(Participant):
+    """Proves at the end that the methods show a stale copy."""
+
+    def __init__(self, session: Session, inspector: Inspector) -> None:
+        super().__init__(session)
+        self._inspector = inspector
+
+    async def finish(self) -> None:
+        """Cuts off a node. A run that is invalid or lacks a node needs no such proof."""
+        session, inspector = self.session, self._inspector
+        if not isinstance(inspector, ClientInspector) or session.has_failed.is_set():
+            return
+        if session.cluster.unusable or await session.world.absent():
+            return
+        try:
+            await control.prove_stale_copy_is_shown(
+                session.cluster,
+                _choose_writer(session),
+                reads_replicas=isinstance(inspector, ReplicaInspector),
+            )
+        except control.WrongMethod as problem:
+            control.record_problem(session.recorder, problem.method, str(problem))
+
+
+def _choose_writer(session: Session) -> str:
+    return session.cluster.leader_name or session.world.nodes[0]

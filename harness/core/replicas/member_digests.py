@@ -3,7 +3,7 @@
 checkers/health/digests.py judges the answers.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -53,7 +53,7 @@ class Members(Source):
     ) -> None:
         super().__init__()
         self._cluster, self._recorder, self._meta = cluster, recorder, meta
-        self._limit_ns, self._excused, self._is_loaded = limit_ns, excused, meta["stage"] == "loaded"
+        self._limit_ns, self._excused = limit_ns, excused
         self._answers: dict[str, list[Digest]] = {}
         """The recorded answers of each running member."""
         self._connections: list[DriverConnection] = []
@@ -68,11 +68,10 @@ class Members(Source):
         awaited = {
             node: own for node, own in self._answers.items() if own[-1].digest or node not in self._excused
         }
-        # Under load, only positions can be compared.
-        is_blind = self._is_loaded and all(
-            own[-1].digest and own[-1].position is None for own in awaited.values()
-        )
-        return is_blind or len(find_arrivals(awaited, is_loaded=self._is_loaded)) == len(awaited)
+        return self._have_arrived(awaited)
+
+    def _have_arrived(self, answers: Mapping[str, Sequence[Digest]]) -> bool:
+        return len(find_arrivals(answers)) == len(answers)
 
     async def poll(self, *, is_last: bool) -> None:
         """Records each answer that is new, and all answers of the last poll."""
@@ -91,9 +90,12 @@ class Members(Source):
         has_stood_still = self._limit_ns and self.changed_ns == still_since_ns <= asked_ns - self._limit_ns
         if is_last and has_stood_still and len({each for each in latest.values() if each.digest}) > 1:
             self.proof = "the members reported different digests"
-        if not (self._is_loaded or is_last or self.has_agreed):
-            await self._loops.note(latest)
-            self.is_confirming = self._loops.is_counting
+        if not (is_last or self.has_agreed):
+            await self._look_for_loops(latest)
+
+    async def _look_for_loops(self, latest: Mapping[str, Digest]) -> None:
+        await self._loops.note(latest)
+        self.is_confirming = self._loops.is_counting
 
     async def _find_members(self) -> None:
         cluster, world = self._cluster, self._cluster.world
@@ -106,3 +108,14 @@ class Members(Source):
     def close(self) -> None:
         for connection in self._connections:
             connection.close()
+
+
+class MembersUnderLoad(Members):
+    """The same while clients write. Then only positions can be compared."""
+
+    def _have_arrived(self, answers: Mapping[str, Sequence[Digest]]) -> bool:
+        is_blind = all(own[-1].digest and own[-1].position is None for own in answers.values())
+        return is_blind or len(find_arrivals(answers, by_position=True)) == len(answers)
+
+    async def _look_for_loops(self, latest: Mapping[str, Digest]) -> None:
+        """A member that stays behind may just be busy."""

@@ -1,6 +1,6 @@
 """The watcher of the replicas: the one loop that polls them, and all of its time limits.
 
-A *watch* polls one source (core/replicas/) from one moment on, until the replicas agree or their time is over. It then
+A *watch* polls one source (see `__init__.py`) from one moment on, until the replicas agree or their time is over. It then
 records a measurement (checkers/health/agreement.py).
 
 * Each heal begins a watch in the background, while clients go on. The next fault interrupts it. A wrong clock hinders no
@@ -29,12 +29,14 @@ import msgspec
 
 from sunder.checkers.health.agreement import OBSERVATION, Measurement
 from sunder.harness.core.nemesis.effects import hinders_replication
-from sunder.harness.core.replicas.inspected import Differences, Hints
+from sunder.harness.core.nemesis.nemesis import Nemesis
+from sunder.harness.core.replicas.inspected import DifferencesUnderLoad, Hints
 from sunder.harness.core.replicas.inspector import ClientInspector
+from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.measurement import measure
 from sunder.harness.core.replicas.promise import Promise
 from sunder.harness.core.session import Session
-from sunder.harness.core.spec.inspector import Acknowledged, Moment, Source
+from sunder.harness.core.spec.inspector import Acknowledged, Inspector, Moment, Source
 from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import MS, NEVER, SECOND
@@ -104,8 +106,16 @@ class _Watch:
 class Watcher:
     """Watches the replicas of one run. `find_round` returns the number of the current round."""
 
-    def __init__(self, session: Session, find_round: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        session: Session,
+        nemesis: Nemesis,
+        inspector: Inspector,
+        ledger: Ledger,
+        find_round: Callable[[], int],
+    ) -> None:
         self._session, self._world, self._find_round = session, session.world, find_round
+        self._nemesis, self._inspector, self._ledger = nemesis, inspector, ledger
         self.promise = Promise.of(session.cluster, session.header)
         self._limit_ns = (self.promise.limit_seconds or 0) * SECOND
         self.proof = ""
@@ -120,11 +130,15 @@ class Watcher:
         self._lost_ns: int | None = None
         """When the latest fault began that may have destroyed copies. None if the replicas have agreed since."""
         self._has_hidden_damage = False
-        inspector, nemesis = session.inspector, session.nemesis
         self._is_polled = isinstance(inspector, ClientInspector) and inspector.follows_writes
         nemesis.await_repairs = self._await_repairs
-        if inspector.follows_writes and (session.test.observes or self._limit_ns or self._is_polled):
-            nemesis.on_fault, nemesis.on_unhindered = self._note_fault, self._note_heal
+        if self._limit_ns or self._is_polled:  # the verdict needs these measurements
+            self.follow_heals()
+
+    def follow_heals(self) -> None:
+        """Measures the convergence time of each later heal, if the inspector can."""
+        if self._inspector.follows_writes:
+            self._nemesis.on_fault, self._nemesis.on_unhindered = self._note_fault, self._note_heal
 
     @property
     def comes_before_reads(self) -> bool:
@@ -230,12 +244,12 @@ class Watcher:
         )
 
     def _record(self, watch: _Watch) -> Measurement:
-        source, session, found = watch.source, self._session, self._measure(watch)
+        source, found = watch.source, self._measure(watch)
         if watch.is_timed and (len(source.nodes) > 1 or not watch.moment.is_quiet):
-            session.recorder.observe(OBSERVATION, msgspec.to_builtins(found))
+            self._session.recorder.observe(OBSERVATION, msgspec.to_builtins(found))
         if not found.is_cut_short:
             self._has_waited_in_vain |= not source.has_agreed
-            session.ledger.note_wait(source.missing, self._world.now_ns())
+            self._ledger.note_wait(source.missing, self._world.now_ns())
         return found
 
     # Heals
@@ -252,14 +266,14 @@ class Watcher:
         self._cut(self._faulted_ns)
 
     def _note_heal(self, ended_ns: int) -> None:
-        session, earlier = self._session, self._heal
+        earlier = self._heal
         moment = Moment(self._find_round(), max(ended_ns, self._faulted_ns))
         is_new = earlier is None or earlier.cut_ns != NEVER or moment.at_ns > earlier.moment.at_ns
-        has_writes = session.ledger.written_ns >= 0 if self._is_polled else session.ledger.has_acknowledged
+        has_writes = self._ledger.written_ns >= 0 if self._is_polled else self._ledger.has_acknowledged
         if moment.at_ns > 0 and is_new and has_writes:
             self._cut(moment.at_ns)
             heal = self._heal = _Watch(Source(), moment, self._world.now_ns(), self._are_writes_owed)
-            heal.is_obscured = session.nemesis.effects.cuts_off_clients
+            heal.is_obscured = self._nemesis.effects.cuts_off_clients
             heal.task = self._world.spawn(self._follow_heal(heal, earlier and earlier.task), name="watcher")
 
     async def _follow_heal(self, heal: _Watch, earlier: Any) -> None:
@@ -271,15 +285,15 @@ class Watcher:
     def _follow_writes(self, moment: Moment) -> Sequence[Source]:
         def find_acknowledged() -> Acknowledged:
             self._session.recorder.catch_up()
-            return self._session.ledger.find_acknowledged(moment.at_ns, of_all_keys=self._lost_ns is not None)
+            return self._ledger.find_acknowledged(moment.at_ns, of_all_keys=self._lost_ns is not None)
 
-        return self._session.inspector.follow_writes(moment, find_acknowledged)
+        return self._inspector.follow_writes(moment, find_acknowledged)
 
     def _note_writes(self, moment: Moment, found: Measurement) -> None:
         if not found.is_cut_short:
             self._latest = found
         if found.upper_ns is not None:
-            self._session.ledger.agreed_ns = moment.at_ns
+            self._ledger.agreed_ns = moment.at_ns
             if self._lost_ns is not None and self._lost_ns <= moment.at_ns:
                 self._lost_ns = None
 
@@ -294,12 +308,18 @@ class Watcher:
             heal.cut_ns = min(heal.cut_ns, at_ns)
             heal.wake()
 
-    async def _await_heal(self, *, is_loaded: bool = False) -> None:
+    async def _await_heal(self) -> None:
+        if heal := self._heal:
+            heal.awaited_ns = min(heal.awaited_ns, self._world.now_ns())
+            await heal.task
+
+    async def await_heal_under_load(self) -> None:
+        """Waits for the measurement of the latest heal, unless only a rest of the clients could show more."""
         if (heal := self._heal) is None:
             return
         heal.awaited_ns = min(heal.awaited_ns, self._world.now_ns())
-        while is_loaded and not heal.task.done():
-            if heal.source.written_ns:  # only a rest of the clients could show more
+        while not heal.task.done():
+            if heal.source.written_ns:
                 heal.awaited_ns = NEVER
                 return
             await asyncio.wait([heal.task], timeout=LOOK_BACK_NS_MAX / SECOND)
@@ -330,7 +350,7 @@ class Watcher:
     def find_rest(self, stopped_ns: int) -> Moment:
         """Returns the moment of this round since which neither faults nor clients have acted. They stopped at `stopped_ns`."""
         if self._rest is None or self._rest.round != self._find_round():
-            effects = self._session.nemesis.effects
+            effects = self._nemesis.effects
             has_tail = stopped_ns - effects.completed_ns > TAIL_NS or not effects.ended_ns
             after = "heal" if not has_tail and effects.unhindered_ns == effects.ended_ns else "write"
             at_ns = max(effects.ended_ns, stopped_ns if has_tail else 0)
@@ -338,12 +358,12 @@ class Watcher:
             self._rest_awaited_ns = self._world.now_ns()
         return self._rest
 
-    async def await_replicas(self, rest: Moment, *, is_loaded: bool = False) -> None:
+    async def await_replicas(self, rest: Moment) -> None:
         """Waits until the replicas have all writes, or until their time is over. It repairs none of them."""
-        await self._await_heal(is_loaded=is_loaded)
-        written_ns, time = self._session.ledger.written_ns, self._latest
+        await self._await_heal()
+        written_ns, time = self._ledger.written_ns, self._latest
         has_failed = time is not None and time.upper_ns is None and time.began_ns >= self._faulted_ns
-        if is_loaded or has_failed or self.proof or written_ns < 0:
+        if has_failed or self.proof or written_ns < 0:
             return
         moment = rest._replace(at_ns=max(written_ns, rest.at_ns), after="write")
         for source in self._follow_writes(moment):
@@ -372,10 +392,10 @@ class Watcher:
 
     async def _await_repairs(self) -> dict[str, object]:
         """Waits until the replicas have all earlier writes, while clients go on. Returns what is still missing, by kind."""
-        inspector = self._session.inspector
+        inspector = self._inspector
         if not inspector.sees_differences:
             raise Unsupported("this database cannot show whether its replicas agree")
-        (ranges := Differences(inspector, is_loaded=True)).ready_ns = 0
+        (ranges := DifferencesUnderLoad(inspector)).ready_ns = 0
         for kind, source in (("hints", Hints(inspector)), ("ranges", ranges)):
             await self.await_agreement(source)
             if not source.has_agreed:

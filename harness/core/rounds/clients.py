@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from sunder.harness.core.interpreter import Interpreter
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.rounds.serving import ServiceWatch, find_patience_ns
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, TICK_NS, Generator, any_of, as_long_as, wait_until
@@ -22,9 +23,11 @@ class Clients:
     records them. A `lead` is a generator that decides how long it runs. Clients "work" if they send `operations` meanwhile.
     """
 
-    def __init__(self, session: Session) -> None:
-        test, lanes = session.test, session.nemesis.lanes
-        self._session, self._now_ns = session, session.world.now_ns
+    def __init__(self, session: Session, nemesis: Nemesis, served_max: int) -> None:
+        """The cluster counts as serving after at most `served_max` successes."""
+        test, lanes = session.test, nemesis.lanes
+        self._session, self._now_ns, self._plan = session, session.world.now_ns, nemesis.plan
+        self._served_max = served_max
         self.operations: Generator = any_of()
         """What the clients send while they work. Each period of work asks this same object, so it must remember its progress."""
         self.patience_ns = find_patience_ns(session)
@@ -33,7 +36,7 @@ class Clients:
             session.world,
             any_of(),
             session.invoker,
-            session.nemesis,
+            nemesis,
             session.recorder,
             concurrency=test.concurrency,
             draw=session.draw,
@@ -73,12 +76,15 @@ class Clients:
         finally:
             task.cancel()
 
+    def watch_service(self) -> ServiceWatch:
+        return ServiceWatch(self._session, self._served_max)
+
     async def await_service(self) -> bool:
         """Lets the clients work until the cluster serves them, and postpones the remaining faults until then.
 
         Returns False if there is still no service after `patience_ns`.
         """
-        watch, plan = ServiceWatch(self._session), self._session.nemesis.plan
+        watch, plan = self.watch_service(), self._plan
         await self.work_while(lambda: not watch.is_served())
         if plan.remaining:
             plan.postpone(plan.remaining[0].time, self._now_ns() + TICK_NS)

@@ -1,36 +1,23 @@
 """The first half of a round: clients send operations while the nemesis injects faults."""
 
-from collections.abc import Awaitable
 from typing import Any
 
-from sunder.harness.core.kinds.dense.round import DenseRound
-from sunder.harness.core.kinds.timetable.round import TimetableRound
-from sunder.harness.core.rounds.clients import Clients
-from sunder.harness.core.rounds.replay import ReplayRound
 from sunder.harness.core.rounds.round import Round
-from sunder.harness.core.session import Session
+from sunder.harness.core.spec.planning import Seeds
 from sunder.history.generator import SECOND
 from sunder.nemeses.fault import Settle
-
-
-def choose_round(session: Session) -> type[Round]:
-    """Returns the kind of all rounds of a run."""
-    if session.test.schedule is not None:
-        return ReplayRound
-    return DenseRound if session.test.has_dense_rounds and session.nemesis.plan.steps else TimetableRound
 
 
 class Load:
     """The clients and the faults of a run. Call `start`, `run_round` until it returns False, and then `finish`."""
 
-    def __init__(self, session: Session) -> None:
-        self._session, self._nemesis, self._now_ns = session, session.nemesis, session.world.now_ns
-        self._clients = Clients(session)
-        self._interpreter = self._clients.interpreter
-        self.round = choose_round(session)(session, self._clients)
+    def __init__(self, round: Round, seeds: Seeds) -> None:
+        self.round, self.clients, self._seeds = round, round.clients, seeds
+        self._session, self._nemesis, self._now_ns = round.session, round.nemesis, round.now_ns
+        self._interpreter = self.clients.interpreter
         self.stopped_ns = 0
         """When the clients last stopped sending operations."""
-        _, self._seed_until_seconds = next(session.seeds)
+        _, self._seed_until_seconds = next(self._seeds)
         self._leader_watch: Any = None
         """The task that tracks the leader, so that faults can aim at it."""
 
@@ -51,7 +38,7 @@ class Load:
         began_ns = self._now_ns()
         if not await round.await_service():
             self._session.cluster.patience.give_up(began_ns, *self._session.world.nodes)
-            seconds = f"{self._clients.patience_ns / SECOND:.0f}"
+            seconds = f"{self.clients.patience_ns / SECOND:.0f}"
             return self.end_early(
                 f"clients were not served for {seconds} s before the faults of round {round.number}"
             )
@@ -65,13 +52,6 @@ class Load:
             return self.end_early(f"the last heal of round {round.number} did not complete")
         return must_settle and not self._interpreter.is_stopped
 
-    async def beside[T](self, checks: Awaitable[T]) -> T:
-        """Awaits the checks after a round, and returns their result.
-
-        In a soak, which is a very long run, the clients keep working meanwhile.
-        """
-        return await (self._clients.work_during(checks) if self._session.is_soak else checks)
-
     def end_early(self, reason: str) -> bool:
         """Records why the remaining rounds are left out. Returns False."""
         if not self._interpreter.is_stopped:
@@ -84,7 +64,7 @@ class Load:
         session = self._session
         if self._now_ns() / SECOND < self._seed_until_seconds:
             return
-        seed, self._seed_until_seconds = next(session.seeds)
+        seed, self._seed_until_seconds = next(self._seeds)
         if session.recorder.phase == "safety":
             session.draw.reseed(seed)
             self.round.reseed(seed)

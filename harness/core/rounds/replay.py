@@ -5,6 +5,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.session import Session
@@ -17,8 +19,8 @@ class ReplayRound(Round):
     It does not wait for service, because the recorded times already include the waits of the original run.
     """
 
-    def __init__(self, session: Session, clients: Clients) -> None:
-        super().__init__(session, clients)
+    def __init__(self, session: Session, nemesis: Nemesis, keys: Keys, clients: Clients) -> None:
+        super().__init__(session, nemesis, keys, clients)
         assert self.test.schedule is not None
         self._schedule = self.test.schedule
         self._ops = sorted(self._schedule.ops, key=_sort_key)

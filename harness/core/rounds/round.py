@@ -1,8 +1,7 @@
 """The interface of a round: when do clients send their requests, and when are the faults injected?
 
-There are three implementations. `timetable.py` keeps a steady load, and injects faults at planned times. `dense.py`
-sends bursts around each fault. `replay.py` repeats a schedule. `load.py` calls them, and does not know which one it
-has.
+Each folder of `core/kinds/` has an implementation, and `replay.py` repeats a schedule of any kind. `load.py` calls them, and
+does not know which one it has.
 """
 
 from abc import ABC, abstractmethod
@@ -10,8 +9,10 @@ from abc import ABC, abstractmethod
 from msgspec.structs import replace
 
 from sunder.harness.core.client.own_load import shape_load
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.rounds.clients import GRACE_NS, Clients
-from sunder.harness.core.rounds.sentinels import add_sentinels
+from sunder.harness.core.rounds.sentinels import Sentinels
 from sunder.harness.core.session import Session
 from sunder.history.generator import Generator
 from sunder.nemeses.schedule import LEADER_QUESTION
@@ -23,9 +24,9 @@ class Round(ABC):
     One object serves all rounds of a run. For each round, `Load` calls `await_service`, `inject` and `await_heals`.
     """
 
-    def __init__(self, session: Session, clients: Clients) -> None:
-        self.session, self.clients = session, clients
-        self.test, self.plan, self.now_ns = session.test, session.nemesis.plan, session.world.now_ns
+    def __init__(self, session: Session, nemesis: Nemesis, keys: Keys, clients: Clients) -> None:
+        self.session, self.nemesis, self.keys, self.clients = session, nemesis, keys, clients
+        self.test, self.plan, self.now_ns = session.test, nemesis.plan, session.world.now_ns
         self.number = 0
         """The number of the present round, from 1."""
 
@@ -54,7 +55,7 @@ class Round(ABC):
 
     def end_plan(self) -> None:
         """Called after the last round, unless the run has ended early."""
-        self.session.nemesis.record_left_out()
+        self.nemesis.record_left_out()
 
     async def finish(self) -> None:  # noqa: B027
         """Called once, when the interpreter's last operation has ended."""
@@ -65,16 +66,18 @@ class Round(ABC):
     # What implementations share
 
     def ask_for_leader(self) -> None:
-        if self.test.world.pacing.records_timing:
-            self.session.recorder.observe(LEADER_QUESTION, None)
+        self.session.recorder.observe(LEADER_QUESTION, None)
         self.session.cluster.leaders.ask_now()
 
     def make_operations(self, rate: float) -> Generator:
         """Returns the operations of the workload at this rate, on the keys that are in use at each time."""
-        test, effects = self.test, self.session.nemesis.effects
+        test, effects = self.test, self.nemesis.effects
         options = replace(test.workload_options, rate=rate)
         operations = shape_load(test.workload, options, test.database.client(), effects.list_active_families)
-        return self.session.keys.retire_during(add_sentinels(self.session, operations))
+        return self.keys.retire_during(self.add_sentinels(operations))
+
+    def add_sentinels(self, operations: Generator) -> Generator:
+        return Sentinels.around(operations, self.session, self.nemesis, self.keys)
 
     def find_deadline_ns(self) -> int:
         """Returns the time at which to give up on a round that begins now.

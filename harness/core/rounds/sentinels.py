@@ -7,11 +7,12 @@ any other operation.
 
 from msgspec.structs import replace
 
-from sunder.harness.core.keys.keys import can_retire
+from sunder.harness.core.keys.keys import Keys, can_retire
+from sunder.harness.core.keys.new_keys import has_new_keys
 from sunder.harness.core.keys.reads import ask_for
 from sunder.harness.core.nemesis.effects import find_harm
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.session import Session
-from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import SECOND, Ask, Context, Generator, Step
 from sunder.history.own_keys import FIRST_SENTINEL
 from sunder.nemeses.fault import Action
@@ -26,20 +27,19 @@ LEAD_OPERATIONS = 20
 """The sentinels begin about this many operations before the crash is due."""
 
 
-def add_sentinels(session: Session, operations: Generator) -> Generator:
-    """Returns the operations with sentinels among them, if this run needs any."""
-    header = session.header
-    if session.has_windows or (header.simulated and header.has_quorums):
-        return operations  # audits read the retired keys of a long run, and the simulator shows the replicas themselves
-    has_crashes = any(Harm.DOWN in find_harm(step.fault) for step in session.nemesis.plan.steps)
-    return _Sentinels(session, operations) if has_crashes else operations
-
-
-class _Sentinels:
+class Sentinels:
     """A generator that wraps another one, and redirects a few of its writes to new keys."""
 
-    def __init__(self, session: Session, operations: Generator) -> None:
-        self._session, self._operations = session, operations
+    @classmethod
+    def around(cls, operations: Generator, session: Session, nemesis: Nemesis, keys: Keys) -> Generator:
+        """Returns the operations with sentinels among them, if this run needs any."""
+        if session.header.simulated and session.header.has_quorums:
+            return operations  # the simulator shows the replicas themselves
+        has_crashes = any(Harm.DOWN in find_harm(step.fault) for step in nemesis.plan.steps)
+        return cls(operations, session, nemesis, keys) if has_crashes else operations
+
+    def __init__(self, operations: Generator, session: Session, nemesis: Nemesis, keys: Keys) -> None:
+        self._operations, self._session, self._nemesis = operations, session, nemesis
         self._parts = {
             f: part for part in session.parts() if _overwrites(part) for f in part.workload.operations
         }
@@ -54,7 +54,7 @@ class _Sentinels:
         While it is None, the run writes its first sentinels, which serve for any crash.
         """
         self._tried, self._acknowledged = set[str](), set[str]()
-        self._has_new_keys = has_new_keys(session)
+        self._has_new_keys = has_new_keys(session, keys)
         self._reads_first = not self._has_new_keys or session.cluster.client.load is None
         """Whether writes are replaced by reads after all nodes were dead (`_read_first`).
 
@@ -76,13 +76,8 @@ class _Sentinels:
         self._acknowledged |= self._tried.intersection(
             op.key for op in self._session.recorder.latest_served.values()
         )
-        has_enough = len(self._acknowledged) >= ACKNOWLEDGED or len(self._tried) >= ATTEMPTS_MAX
-        # Each sentinel costs a final read on every node, so a dense run waits for the answers before it tries more.
-        if not (has_enough or self._session.test.pace.is_thorough):
-            running = self._tried.intersection(op.key for op in self._session.recorder.list_running())
-            has_enough = len(running | self._acknowledged) > ACKNOWLEDGED
         if (
-            has_enough
+            self._has_enough()
             or crash != self._crash
             or not find_written_key(ask, self._parts[ask.f].workload.final_f)
         ):
@@ -91,12 +86,15 @@ class _Sentinels:
         self._count += 1
         return replace(ask, key=key)
 
+    def _has_enough(self) -> bool:
+        return len(self._acknowledged) >= ACKNOWLEDGED or len(self._tried) >= ATTEMPTS_MAX
+
     def _find_crash(self) -> int | None:
         """Returns the position in the plan of a step that is about to put data at risk, or None.
 
         Open steps count too, because a crash at a failpoint has already begun while it waits for the failpoint.
         """
-        nemesis, lead_ns = self._session.nemesis, LEAD_OPERATIONS * SECOND / self._session.test.rate
+        nemesis, lead_ns = self._nemesis, LEAD_OPERATIONS * SECOND / self._session.test.rate
         plan = nemesis.plan
         for position in (*(each.position for each in nemesis.lanes.open.values()), plan.position):
             for step in plan.steps[position : position + 1]:
@@ -106,8 +104,7 @@ class _Sentinels:
 
     def _is_risky(self, fault: Action) -> bool:
         """Whether a fault leaves at least half of the nodes dead or away, so that the others may not have all the data."""
-        nemesis = self._session.nemesis
-        gone = {*nodes_in(fault), *nemesis.effects.list_away()}
+        gone = {*nodes_in(fault), *self._nemesis.effects.list_away()}
         return Harm.DOWN in find_harm(fault) and 2 * len(gone) >= len(self._session.world.nodes)
 
     def _read_first(self, ask: Ask) -> Ask | None:
@@ -118,7 +115,7 @@ class _Sentinels:
         """
         part = self._parts[ask.f]
         read = part.recorder.latest_served.get(part.workload.final_f)
-        if not self._reads_first or part.nemesis.effects.all_dead_ns <= (read.time if read else 0):
+        if not self._reads_first or self._nemesis.effects.all_dead_ns <= (read.time if read else 0):
             return None
         return replace(ask_for(part, ask.key), thread=ask.thread)
 
@@ -129,11 +126,3 @@ def _overwrites(part: Session) -> bool:
     return can_retire(workload) and (
         "put" in workload.operations or bool(part.header.guarantees.get("siblings"))
     )
-
-
-def has_new_keys(session: Session) -> bool:
-    """Whether the client is known to work with keys of sunder's choice."""
-    cluster = session.cluster
-    if session.test.world.simulated or not Replication.of(session.database).read_every_node:
-        return True
-    return bool(cluster.controls.passed.get("clients")) and not session.keys.are_fixed

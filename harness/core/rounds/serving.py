@@ -34,13 +34,12 @@ def find_patience_ns(session: Session) -> int:
 class ServiceWatch:
     """Counts the operations that succeed after this object was created, to tell when the cluster serves clients."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, served_max: int) -> None:
         self._recorder, self._now_ns, rate = session.recorder, session.world.now_ns, session.test.rate
         self._served, self._completed = self._recorder.served.copy(), self._recorder.completed.copy()
         self._least = min(SERVED_MIN, max(1, 2 * rate))
         self._planned = min(
-            max(self._least, rate * session.test.interval_ns / SECOND * SERVED_SHARE),
-            session.test.pace.served_max,
+            max(self._least, rate * session.test.interval_ns / SECOND * SERVED_SHARE), served_max
         )
         self._idle_ns = self._now_ns() + max(SLOW_NS, int(4 * SECOND / rate))
         self._first_ns = NEVER

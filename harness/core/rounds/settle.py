@@ -16,16 +16,16 @@ from sunder.checkers.dynamo.lost_writes import lacks_writes
 from sunder.harness.core.cluster.patience import CLUSTER
 from sunder.harness.core.keys.keys import OLDER_KEYS, can_retire
 from sunder.harness.core.keys.reads import audit
-from sunder.harness.core.participant import Participant
+from sunder.harness.core.participant import Participants
 from sunder.harness.core.replicas.answers import Answers, LacksWrite
 from sunder.harness.core.replicas.comparisons import Comparisons
 from sunder.harness.core.replicas.inspected import Comparison
+from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.rounds.load import Load
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.guarantees import compares_replicas
 from sunder.harness.core.spec.inspector import Moment
-from sunder.harness.core.spec.parts import Tolerance
 from sunder.history.cluster_state import EXITED
 from sunder.history.generator import MS, SECOND
 from sunder.history.history import Undecidable
@@ -37,13 +37,6 @@ MECHANISM = "healed what was broken, waited for all nodes, and compared them"
 READ_KEYS_MAX, COMPARED_KEYS_MAX = 100, 600
 """The most keys that are read after a round, and that are compared on all nodes."""
 
-QUICK_KEYS_MAX = 4
-"""Replaces both limits in a run that is not thorough (`Pace.is_thorough`).
-
-If lost writes are judged, such a run still reads the keys that the round has written, each once. It compares only those
-that lack a write.
-"""
-
 NODES_PAUSE_NS_MIN, NODES_PAUSE_SHARE = 50 * MS, 0.04
 """The pause between two looks at nodes that are not back yet, and its share of the time so far."""
 
@@ -54,45 +47,74 @@ VICTIM_KEYS = 3
 class Examiner:
     """Examines the cluster after each round."""
 
-    def __init__(self, session: Session, load: Load, watcher: Watcher, comparisons: Comparisons) -> None:
-        self._session, self._load, self._watcher, self._comparisons = session, load, watcher, comparisons
-        self._judges_losses = watcher.promise.judges_losses and not session.is_soak
-        """Whether the reads after a round judge its writes. In a soak, the participant `Audits` does that."""
+    keys_max = COMPARED_KEYS_MAX
+    """The most keys that are chosen for any purpose. If lost writes are judged, those that the round has written are read too."""
+    rejoin_elections = 0
+    """For how many election timeouts the reads from a victim are retried, so that it has time to rejoin the cluster."""
+    clients_work = False
+    """What the participants are told about the clients."""
 
-    async def settle(self, participants: Participant) -> None:
+    def __init__(
+        self,
+        session: Session,
+        load: Load,
+        ledger: Ledger,
+        watcher: Watcher,
+        comparisons: Comparisons,
+        participants: Participants,
+    ) -> None:
+        self._session, self._load, self._nemesis, self._keys = (
+            session,
+            load,
+            load.round.nemesis,
+            load.round.keys,
+        )
+        self._ledger, self._watcher, self._comparisons, self._participants = (
+            ledger,
+            watcher,
+            comparisons,
+            participants,
+        )
+
+    @property
+    def _judges_losses(self) -> bool:
+        """Whether the reads after a round judge its writes."""
+        return self._watcher.promise.judges_losses
+
+    async def settle(self) -> None:
         """Heals what is broken, and examines the cluster. If it does not recover, no further round begins."""
-        session, load = self._session, self._load
-        problem = await load.beside(self._examine(participants))  # clients rest meanwhile, except in a soak
-        session.keys.end_round()
+        load, problem = self._load, await self._examine()
+        self._keys.end_round()
         if problem:
             load.end_early(f"after round {load.round.number}, {problem}")
         else:
-            await participants.end_round()
+            await self._participants.end_round()
 
-    async def _examine(self, participants: Participant) -> str:
+    async def _examine(self) -> str:
         """Returns why the run cannot go on, or ""."""
-        session, world, watcher = self._session, self._session.world, self._watcher
-        step = session.nemesis.begin_settle()  # records the step, and calls `Plan.begin_settle`
-        await session.nemesis.heal_all()
+        world, watcher = self._session.world, self._watcher
+        step = self._nemesis.begin_settle()  # records the step, and calls `Plan.begin_settle`
+        await self._nemesis.heal_all()
         began_ns = world.now_ns()
-        problem = await start_exited_nodes(session, may_replace=self._load.round.has_more)
+        problem = await self._nemesis.start_exited_nodes(may_replace=self._load.round.has_more)
         rest, read = watcher.find_rest(self._load.stopped_ns), 0
         if watcher.comes_before_reads:
             problem = problem or await self._await_nodes()
             if self._load.round.has_more and not problem:  # otherwise, the end of the run follows at once
-                await watcher.await_replicas(rest, is_loaded=session.is_soak)
+                await self._await_replicas(rest)
                 problem = self._describe(watcher.proof)
         if not watcher.comes_before_reads or (self._load.round.has_more and not problem):
-            problem, read = await self._compare_and_read(participants, rest, problem)
-        found: dict[str, object] = {"keys": read, "siblings": len(session.keys.siblings)}
+            problem, read = await self._compare_and_read(rest, problem)
+        found: dict[str, object] = {"keys": read, "siblings": len(self._keys.siblings)}
         found |= {"problem": problem} if problem else {}
         evidence = Evidence(not problem, MECHANISM, began_ns, world.now_ns(), {}, found)
-        session.nemesis.end_settle(step, evidence)
+        self._nemesis.end_settle(step, evidence)
         return problem
 
-    async def _compare_and_read(
-        self, participants: Participant, rest: Moment, problem: str
-    ) -> tuple[str, int]:
+    async def _await_replicas(self, rest: Moment) -> None:
+        await self._watcher.await_replicas(rest)
+
+    async def _compare_and_read(self, rest: Moment, problem: str) -> tuple[str, int]:
         """Returns why the run cannot go on, or "", and the number of keys that were read."""
         session, round, began_ns = self._session, self._load.round, self._session.world.now_ns()
         # Each workload has its own part of the session. No keys are read after the last round, because reads could
@@ -118,7 +140,8 @@ class Examiner:
         problem = problem or await self._judge(comparison)
         if round.has_more:
             problem = problem or await self._comparisons.compare_members(round.number)
-            problem = problem or await participants.after_round(round.number, is_loaded=session.is_soak)
+            for each in self._participants:
+                problem = problem or await each.after_round(round.number, is_loaded=self.clients_work)
         read = 0
         for (part, own), more in () if problem else zip(keys, further, strict=True):
             read += await self._read_keys(part, own, more, comparison, lacks_write)
@@ -132,7 +155,7 @@ class Examiner:
                 audit(part, own[:VICTIM_KEYS], [node], patience_seconds=self._find_patience_seconds(node)),
                 name="victim",
             )
-            for node in dict.fromkeys(reversed(self._session.nemesis.effects.victims))
+            for node in dict.fromkeys(reversed(self._nemesis.effects.victims))
             for part, own in keys
         ]
         try:
@@ -144,24 +167,18 @@ class Examiner:
                 task.cancel()
 
     def _find_patience_seconds(self, victim: str) -> float:
-        """Returns how long to retry the reads from a victim, so that it has time to rejoin the cluster.
-
-        A dense round ends right after its last heal, and a victim that has not rejoined yet may still depose the
-        leader.
-        """
-        test, is_standby = self._session.test, self._session.cluster.formation.refuses_by_design(victim)
-        return 0 if is_standby else test.pace.rejoin_elections * test.election_ns / SECOND
+        is_standby = self._session.cluster.formation.refuses_by_design(victim)
+        return 0 if is_standby else self.rejoin_elections * self._session.test.election_ns / SECOND
 
     def _choose_keys(self, part: Session, count: int) -> list[str]:
-        count = count if part.test.pace.is_thorough else QUICK_KEYS_MAX
-        return part.keys.choose_for_round(part.workload, count, is_loaded=self._session.is_soak)
+        return self._keys.choose_for_round(part.workload, min(count, self.keys_max))
 
     def _list_written_keys(self, part: Session, chosen: Sequence[str]) -> list[str]:
         """Returns the further keys that must be read, so that all writes of the round are judged."""
-        keys = part.keys
+        keys = self._keys
         if not self._judges_losses or keys.written_ns.keys() <= {*chosen}:
             return []
-        idle = keys.choose_for_round(part.workload, READ_KEYS_MAX + OLDER_KEYS, is_loaded=False)
+        idle = keys.choose_for_round(part.workload, READ_KEYS_MAX + OLDER_KEYS)
         return [key for key in idle[:READ_KEYS_MAX] if key in keys.written_ns and key not in chosen]
 
     async def _read_keys(
@@ -174,7 +191,7 @@ class Examiner:
     ) -> int:
         """Reads the keys of a round, so that checkers can judge them. Returns how many could be read."""
         keys = [*compared, *further]
-        watcher, ledger = self._watcher, part.ledger
+        watcher, ledger = self._watcher, self._ledger
         may_settle = self._judges_losses and (watcher.has_seen_agreement or not watcher.comes_before_reads)
         settled = {key for key in keys if may_settle and comparison.is_settled(key)}
         meta = {"settled": True, **comparison.settled_quorum}
@@ -216,7 +233,7 @@ class Examiner:
             except Undecidable:  # the checker reports this
                 return lambda key, ids: False
 
-        return lambda key, ids: session.ledger.may_lack_write(key, ids) and read_history()(key, ids)
+        return lambda key, ids: self._ledger.may_lack_write(key, ids) and read_history()(key, ids)
 
     async def _await_nodes(self) -> str:
         """Waits until all nodes serve clients, and the cluster has formed. Returns what is wrong if that takes too long."""
@@ -243,29 +260,15 @@ class Examiner:
         """Returns why the run cannot go on after this comparison, or ""."""
         session, must_agree = self._session, self._comparisons.must_agree(comparison)
         if isinstance(comparison, Answers):
-            session.keys.wanted += comparison.differing_keys if must_agree else []
+            self._keys.wanted += comparison.differing_keys if must_agree else []
             for node in comparison.silent:
                 error = comparison.errors[node]
                 return f"{node} did not answer reads for {session.test.recovery_time_seconds:g} s ({error})"
-        has_waited = must_agree or not session.is_soak
-        await self._watcher.end_heal(gives_up=has_waited and bool(comparison.difference))
+        await self._end_heal(comparison.difference, must_agree=must_agree)
         return self._describe(self._watcher.proof or (comparison.difference if must_agree else ""))
+
+    async def _end_heal(self, difference: str, *, must_agree: bool) -> None:
+        await self._watcher.end_heal(gives_up=bool(difference))
 
     def _describe(self, difference: str) -> str:
         return difference and f"{difference} when the time for the recovery was over"
-
-
-async def start_exited_nodes(session: Session, *, may_replace: bool = False) -> str:
-    """Starts the nodes that have exited by themselves, as an operator would. The checker `crashes` judges their exits.
-
-    Returns why the run cannot go on after a replacement, or "".
-    """
-    if Tolerance.of(session.database).expected_exits or session.nemesis.restarts_nodes:
-        absent = await session.world.absent()
-        exited = (
-            node for node, why in absent.items() if why == EXITED and node not in session.cluster.unusable
-        )
-        await session.nemesis.start_again(tuple(exited))
-        if may_replace:
-            return await session.nemesis.replace_broken_nodes()
-    return ""

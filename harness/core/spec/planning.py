@@ -1,6 +1,7 @@
 """Plans the faults of a test from its seed."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.parts import Replication, Tolerance
@@ -8,7 +9,6 @@ from sunder.harness.core.spec.test import Test
 from sunder.history.generator import SECOND
 from sunder.history.op import MAINTENANCE
 from sunder.machine.draws import Draws
-from sunder.nemeses.dense import DenseInjections
 from sunder.nemeses.fault import DESTRUCTIVE, Action, Disruption, Replace, Rot
 from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
@@ -31,10 +31,17 @@ Seeds = Iterator[tuple[int, float]]
 """Yields each seed of a run, and the time in seconds at which the next one replaces it."""
 
 
-def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[TimedFault]:
+def plan_faults(
+    test: Test,
+    seed: int | None = None,
+    begin_ns: int = 0,
+    injections: Callable[[tuple[str, ...], Scope, Draws], Injections] | None = None,
+    maintenance_ns: int = SECOND,
+) -> list[TimedFault]:
     """Returns the faults and heals of a test, in order of time.
 
-    If the run continues with another `seed`, this seed chooses the faults after `begin_ns`.
+    If the run continues with another `seed`, this seed chooses the faults after `begin_ns`. A kind of round may bring its
+    own `injections`, and its own unit for the times between maintenance operations.
     """
     database, draw = test.database, Draws(test.seed if seed is None else seed)
     names, spares = test.world.name_nodes(database), test.world.name_spares()
@@ -71,19 +78,13 @@ def plan_faults(test: Test, seed: int | None = None, begin_ns: int = 0) -> list[
     windows = parts(test.time_ns, interval_ns) if in_parts else [(0, test.time_ns)]
     families = tuple(family for family in test.families if family != MAINTENANCE)
     windows = [(max(begin, begin_ns), end) for begin, end in windows]
-    if test.has_dense_rounds:
-        injections = DenseInjections(
-            families, scope, draw, election_ns=test.election_ns, failover_ns=test.failover_wait_ns
-        )
-    else:
-        injections = Injections(families, scope, draw, in_rounds=test.has_own_rounds)
-    planned = plan_parts(injections, windows, interval_ns)
+    injections = injections or partial(Injections, in_rounds=test.has_own_rounds)
+    planned = plan_parts(injections(families, scope, draw), windows, interval_ns)
     if MAINTENANCE in test.families:
         operations, end_ns = list_targets(test), test.time_ns
         if test.has_own_rounds and planned:
             operations, end_ns = choose_operations(operations, draw), planned[-1].time
-        unit_ns = test.election_ns * 2 if test.dense else SECOND
-        planned = add_maintenance(planned, operations, names, (begin_ns, end_ns), draw, unit_ns)
+        planned = add_maintenance(planned, operations, names, (begin_ns, end_ns), draw, maintenance_ns)
     return divide_into_rounds(planned, test.rounds, test.time_ns)
 
 

@@ -23,7 +23,6 @@ from sunder.harness.core.spec.declaration import (
     is_leaderless,
 )
 from sunder.harness.core.spec.fault import Fault
-from sunder.harness.core.spec.pace import DENSE, STEADY, Pace
 from sunder.harness.core.spec.parameters import Parameters
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.harness.core.spec.world import World
@@ -268,15 +267,6 @@ class Test(Parameters):
     def has_own_rounds(self) -> bool:
         """Whether the rounds follow from the bursts of faults, and not from a fixed number of `rounds`."""
         return not self.rounds and self.can_have_rounds and bool({*self.families} - {MAINTENANCE})
-
-    @property
-    def has_dense_rounds(self) -> bool:
-        """Whether each fault comes in a burst of requests."""
-        return self.dense and self.has_own_rounds
-
-    @property
-    def pace(self) -> Pace:
-        return DENSE if self.dense else STEADY
 
     @property
     def interval_ns(self) -> int:

@@ -20,6 +20,7 @@ from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.cluster.formation import FIRST_READ_S
 from sunder.harness.core.interpreter import OwnClient, Worker
+from sunder.harness.core.lifespan import Lifespan
 from sunder.harness.core.replicas.control import WrongMethod, prove_stale_copy_is_shown, prove_write_is_shown
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec import declaration
@@ -63,7 +64,7 @@ def list_tried(history: History) -> list[str]:
     return [name for each in history.select_observations(TRIED) for name in each.value]
 
 
-async def try_database(session: Session) -> None:
+async def try_database(session: Session, lifespan: Lifespan) -> None:
     """Tests the database step by step, and reports each step as progress.
 
     If a step fails, shows the last log lines of the nodes, and ends with what is wrong.
@@ -77,7 +78,7 @@ async def try_database(session: Session) -> None:
             problems.append(text)
 
     try:
-        async with session.running_nodes():
+        async with lifespan.running_nodes():
             tried = await _try_steps(session, tell, began)
             session.recorder.observe(TRIED, tried)
     finally:

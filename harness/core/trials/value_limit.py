@@ -63,10 +63,6 @@ class ValueLimit(Participant):
     If the limit is not known yet, this run is the trial: it records an outcome for each size, and then ends.
     """
 
-    @classmethod
-    def is_needed(cls, session: Session) -> bool:
-        return session.test.large_values
-
     async def set_up(self) -> None:
         recorder, test = self.session.recorder, self.session.test
         if test.lacks_value_limit:

@@ -15,8 +15,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.harness.core.interpreter import RETRY_NS, OwnClient, perform_all
-from sunder.harness.core.keys.reads import begin_at
+from sunder.harness.core.interpreter import RETRY_NS, OwnClient, begin_at, perform_all
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Timing

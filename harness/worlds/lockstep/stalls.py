@@ -34,11 +34,11 @@ def draw_preemption_share(seed: int, seeds: int = PREEMPTING_SEEDS) -> float:
 def choose_preemption_share(test: Test) -> float:
     if calls := getattr(test.world, "preempt", 0):
         return 1 / calls
-    return draw_preemption_share(test.seed, THOROUGH_SEEDS if test.pace.saves_cpu else PREEMPTING_SEEDS)
+    return draw_preemption_share(test.seed, THOROUGH_SEEDS if test.dense else PREEMPTING_SEEDS)
 
 
 def choose_go_mode(test: Test) -> GoMode:
-    if not test.pace.saves_cpu or choose_preemption_share(test):
+    if not test.dense or choose_preemption_share(test):
         return "full"
     # On a single core, a thread that is held in a function holds up all goroutines, so that none gets ahead.
     return "lean" if AtFailpoint.family in test.families and Draws(test.seed).one_in(2, "cores") else "serial"

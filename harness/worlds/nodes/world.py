@@ -90,7 +90,7 @@ class RealWorld(World):
             # Start client processes lazily in a deterministic search: it seldom needs all its clients, and a start
             # takes hardly any simulated time.
             clients = ClientProcesses(
-                client, launcher, test.concurrency, is_lazy=test.pace.saves_cpu and self.deterministic
+                client, launcher, test.concurrency, is_lazy=test.dense and self.deterministic
             )
         elif needs_processes(test):
             clients = fork_clients(type(database).client, list_client_options(database), test.concurrency)

@@ -9,8 +9,8 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from sunder.harness.core.keys.keys import can_retire
-from sunder.harness.core.kinds.dense.key_lives import KeyLives
+from sunder.harness.core.keys.keys import Keys, can_retire
+from sunder.harness.core.nemesis.effects import Effects
 from sunder.harness.core.session import Session
 from sunder.history.generator import (
     MS,
@@ -25,6 +25,8 @@ from sunder.history.generator import (
 )
 from sunder.history.op import Op
 from sunder.workloads.several import parts_of
+
+from .key_lives import KeyLives
 
 Mix = Literal["all", "reads", "writes", "idle keys"]
 MIXES: tuple[Mix, ...] = ("all", "reads", "writes", "writes")
@@ -62,14 +64,16 @@ class Request(NamedTuple):
 class Bursts:
     """Paces the operations of a generator that makes no pauses, and chooses their nodes. It is a generator itself."""
 
-    def __init__(self, session: Session, operations: Generator) -> None:
+    def __init__(
+        self, session: Session, operations: Generator, effects: Effects, keys: Keys, lives: KeyLives
+    ) -> None:
+        self._effects, self._keys, self._lives = effects, keys, lives
         self._session, self._operations, self._now_ns = session, operations, session.world.now_ns
         self.usual_gap_ns = int(SECOND / session.test.rate)
         """The mean time between requests at the rate of the test."""
         self._last_read: Ask | None = None
         """The latest read, as a pattern for further ones."""
         self._requests = deque[Request]()
-        self.lives = KeyLives(session)
         self._has_own_load = session.database.client.load is not None
         # In other workloads, a client may hold a lock or a position, so each must get its turn.
         self._usual_clients = USUAL_CLIENTS if all(map(can_retire, parts_of(session.workload))) else None
@@ -111,7 +115,7 @@ class Bursts:
         """Returns reads of the keys of the latest acknowledged writes, the newest first. They are copies of the latest read."""
         read, keys = (
             self._last_read,
-            dict.fromkeys(key for key in reversed(self._session.keys.acknowledged) if key),
+            dict.fromkeys(key for key in reversed(self._keys.acknowledged) if key),
         )
         if read and read.key and keys and len(parts_of(self._session.workload)) == 1:
             return [replace(read, key=key) for key in keys]
@@ -156,7 +160,7 @@ class Bursts:
         With `keeps_one_free`, a node with more than two clients keeps one of them idle, for the reads around a heal.
         """
         names, clients, free = self._session.world.nodes, self._session.test.concurrency, 0
-        is_dead = self._session.nemesis.effects.is_dead  # a refused connection costs much, and tests nothing
+        is_dead = self._effects.is_dead  # a refused connection costs much, and tests nothing
         for first in (at for at, name in enumerate(names) if name in nodes and not is_dead(name)):
             own = range(first, clients, len(names))  # clients are assigned to the nodes in turn
             idle = ctx.free & sum(map(bit, own))
@@ -167,7 +171,7 @@ class Bursts:
             return None
         if mix == "idle keys":
             [node], write = nodes, self._take_operation(ctx, "writes")
-            ask, free = write and self.lives.move(write, node), free & -free  # only the first free client
+            ask, free = write and self._lives.move(write, node), free & -free  # only the first free client
         elif ask is None:
             ask = self._take_operation(ctx, mix)
         if ask is None or ask.thread is not None:
@@ -193,7 +197,7 @@ class Bursts:
 
     def list_present(self) -> Sequence[str]:
         """Returns the nodes that no fault has taken away (`list_away`), or all nodes if none is left."""
-        nodes, away = self._session.world.nodes, self._session.nemesis.effects.list_away()
+        nodes, away = self._session.world.nodes, self._effects.list_away()
         return [node for node in nodes if node not in away] or nodes
 
     def _is_silent(self, node: str, now_ns: int) -> bool:

@@ -21,7 +21,8 @@ short, the run begins with a calm phase, in which the first lives take several s
 from dataclasses import dataclass, field
 from itertools import chain
 
-from sunder.harness.core.rounds.sentinels import has_new_keys
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.keys.new_keys import has_new_keys
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Timing
 from sunder.history.generator import SECOND, Ask
@@ -47,9 +48,6 @@ may forget its own counters and timestamps."""
 CALM_STEPS, CALM_WRITES = 4, 18
 """The number of bursts in the calm phase, and the writes of each. Every second pause outlasts the grace period."""
 
-KEYS_MAX, SIMULATED_KEYS_MAX = 64, 400
-"""The most lives in a run. Each costs a few final reads on every node."""
-
 
 @dataclass
 class _Life:
@@ -61,16 +59,16 @@ class _Life:
     """The nodes through which it was written."""
 
 
-def has_key_lives(session: Session) -> bool:
-    """Whether a dense run can draw the lives of keys. A soak cannot, because it must forget its keys."""
-    is_possible = has_new_keys(session) and session.cluster.client.load is None and not session.has_windows
+def has_key_lives(session: Session, keys: Keys) -> bool:
+    """Whether a dense run can draw the lives of keys."""
+    is_possible = has_new_keys(session, keys) and session.cluster.client.load is None
     return is_possible and bool(session.test.periods_ns)
 
 
 class KeyLives:
     """Moves writes to the keys whose turn has come."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, keys_max: int) -> None:
         self._session, self._draw = session, session.draw
         self._parts = {
             f: part
@@ -79,7 +77,7 @@ class KeyLives:
             for f in part.operations
         }
         self._lives: dict[str, list[_Life]] = {part.name: [] for part in self._parts.values()}
-        self._keys_max = SIMULATED_KEYS_MAX if session.test.world.simulated else KEYS_MAX
+        self._keys_max = keys_max
         self._requests = session.test.workload_options.requests
         self._keys = self._writes = 0
 

@@ -18,15 +18,25 @@ from itertools import cycle
 
 from msgspec.structs import replace
 
-from sunder.harness.core.kinds.dense.bursts import ANY_NODE, MIXES, Bursts, Request
-from sunder.harness.core.kinds.dense.key_lives import CALM_WRITES, has_key_lives
-from sunder.harness.core.kinds.dense.taps import Taps
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
+from sunder.harness.core.rounds.sentinels import ACKNOWLEDGED, Sentinels
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Tolerance
 from sunder.harness.core.spec.planning import families_in
-from sunder.history.generator import MS, NEMESIS_THREAD, NEVER, SECOND, TICK_NS, Context, bit, wait_until
+from sunder.history.generator import (
+    MS,
+    NEMESIS_THREAD,
+    NEVER,
+    SECOND,
+    TICK_NS,
+    Context,
+    Generator,
+    bit,
+    wait_until,
+)
 from sunder.history.op import MAINTENANCE, Op
 from sunder.nemeses.absences import NOTICE
 from sunder.nemeses.dense import PATIENCE, plan_last_crash
@@ -39,6 +49,10 @@ from sunder.nemeses.rotation import ARRIVAL, AT_ONCE, SEPARATIONS
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, group_of, nodes_in
 from sunder.timeline.operations import MAY_CHANGE_NOTHING
+
+from .bursts import ANY_NODE, MIXES, Bursts, Request
+from .key_lives import CALM_WRITES, KeyLives, has_key_lives
+from .taps import Taps
 
 BURST, BURST_GAP_NS = (2, 7), (MS // 10, 2 * MS)
 """The range for the number of requests in a burst, and the range for the time between them.
@@ -61,12 +75,6 @@ IDLE_KEYS_EVERY = 2
 POLLS_EVERY = 3
 """Clients poll a node after one in this many restarts. Nearly all polls fail, and each costs CPU."""
 
-ENDING, ENDING_SHARE_MAX = 6, 0.15
-"""The time that a run in real time keeps for its last heals and its last crash: in election timeouts, and as a share."""
-
-EFFECT = 4
-"""The first fault of a family gets this many election timeouts to have an effect, also if the time is over."""
-
 
 class DenseRound(Round):
     """Injects each step in a burst of requests, at its planned distance from the previous step.
@@ -74,23 +82,31 @@ class DenseRound(Round):
     Most of these distances scale with the election timeout.
     """
 
-    def __init__(self, session: Session, clients: Clients) -> None:
-        super().__init__(session, clients)
-        self._election_ns, self._effects = self.test.election_ns, session.nemesis.effects
+    lives_max = 64
+    """The most keys with a life. Each costs a few final reads on every node."""
+    many_idle_keys_every = BACKLOG_EVERY
+    """One in so many bursts to idle keys is large."""
+
+    def __init__(self, session: Session, nemesis: Nemesis, keys: Keys, clients: Clients) -> None:
+        super().__init__(session, nemesis, keys, clients)
+        self._election_ns, self._effects = self.test.election_ns, nemesis.effects
         self._deadline_ns = NEVER
         """The time of the run at which every wait of this round ends, at the latest."""
         self._has_added_test = False
-        self._tried_all_ns = NEVER
-        """The time of the run by which each family had been injected."""
         self._taps = Taps(session, clients.interpreter.wake)
         self._is_ending = False
         self._is_quiet = False
         """Whether clients send nothing during the faults of this round, because their requests could repair the damage."""
 
     async def start(self) -> None:
-        self._bursts = Bursts(self.session, self.make_operations(rate=math.inf))
+        self._lives = KeyLives(self.session, self.lives_max)
+        operations = self.make_operations(rate=math.inf)
+        self._bursts = Bursts(self.session, operations, self._effects, self.keys, self._lives)
         self.clients.operations = self._bursts
-        self._has_key_lives = has_key_lives(self.session)
+        self._has_key_lives = has_key_lives(self.session, self.keys)
+
+    def add_sentinels(self, operations: Generator) -> Generator:
+        return FrugalSentinels.around(operations, self.session, self.nemesis, self.keys)
 
     async def await_service(self) -> bool:
         self._bursts.flow(self._bursts.usual_gap_ns)
@@ -154,21 +170,11 @@ class DenseRound(Round):
         return families_in(self.plan.steps) == families_in(self.plan.steps[: self.plan.position])
 
     def _find_end_ns(self) -> int:
-        time_ns = self.test.time_ns
-        if self.test.world.deterministic:
-            return time_ns
-        return time_ns - min(ENDING * self._election_ns, int(ENDING_SHARE_MAX * time_ns))
+        return self.test.time_ns
 
     def _find_cut_ns(self) -> int:
-        """Returns the time at which this round leaves out its remaining steps, and settles.
-
-        In real time, each step takes a while, so a round may last several times as long as planned. It is not cut before
-        each family has been injected, and the last of them has had time for an effect.
-        """
-        if self.test.world.deterministic or self._is_ending or not self._has_tried_all():
-            return NEVER
-        self._tried_all_ns = min(self._tried_all_ns, self.now_ns())
-        return max(self._find_end_ns(), self._tried_all_ns + EFFECT * self._election_ns)
+        """Returns the time at which this round leaves out its remaining steps, and settles."""
+        return NEVER
 
     def _plan_failover_test(self, step: TimedFault) -> bool:
         """Adds a test of failover to the plan, because no write has succeeded before this step. Returns whether it did,
@@ -200,7 +206,7 @@ class DenseRound(Round):
     async def _prepare_step(self, step: TimedFault, *, has_written: bool = False) -> None:
         """Sends the requests that precede a step. Returns at the moment at which the step must be injected."""
         await self._update_leader(step)
-        victim = self.session.nemesis.predict_victim(step.fault)
+        victim = self.nemesis.predict_victim(step.fault)
         if step.fault.family == MAINTENANCE:
             self._follow_maintenance(victim)
             return
@@ -266,12 +272,10 @@ class DenseRound(Round):
         """Asks the nodes who the leader is, if the step targets the leader, and the known leader is away or dates from an earlier round."""
         cluster, outdated = self.session.cluster, ("", *self._effects.list_away())
         is_aimed = any(name == LEADER or group_of(name) for name in nodes_in(step.fault))
-        # In the simulator, a schedule must repeat all messages of its run.
         if (
             is_aimed
             and isinstance(step.fault, Disruption)
             and (cluster.leader_name in outdated or not self._effects.victims)
-            and not self.test.world.simulated
         ):
             await self._sleep_until(self.now_ns() + TICK_NS)
             self.ask_for_leader()
@@ -304,21 +308,20 @@ class DenseRound(Round):
     async def _inject_step(self, step: TimedFault) -> None:
         """Hands a step to the nemesis. Waits until a fault is in place, but not for a heal or for maintenance."""
         fault, separated = step.fault, self._effects.list_separated()
-        returning = nodes_in(self.session.nemesis.targets.predict_heal(fault))
+        returning = nodes_in(self.nemesis.targets.predict_heal(fault))
         await self.clients.hand_to_nemesis(step)
-        # "knock" names the random choice. Another name would change the run of every seed.
         if isinstance(fault, Restart) and not self._is_quiet and self._is("knock", POLLS_EVERY):
             self._taps.poll_at_return(self._bursts, returning, len(self.plan.remaining))
         gap_ns = self.plan.remaining[0].time - step.time if self.plan.remaining else 0
         writes_idle_keys = self._is_time_for_idle_keys(gap_ns)
         if writes_idle_keys and isinstance(fault, STARTS):
-            await self._await(lambda _: self.session.nemesis.lanes.is_last_step_done)
+            await self._await(lambda _: self.nemesis.lanes.is_last_step_done)
             await self._reconnect(returning)
             await self._write_idle_keys(returning)
         if not isinstance(fault, Disruption) or fault.family == MAINTENANCE:
             return
         self._flow_during(fault)
-        await self._await(lambda _: self.session.nemesis.lanes.is_last_step_done)
+        await self._await(lambda _: self.nemesis.lanes.is_last_step_done)
         # Send writes to each newly separated node. It does not know yet that it is cut off, so it accepts requests that
         # it can never complete.
         for node in self._effects.list_separated():
@@ -342,24 +345,23 @@ class DenseRound(Round):
         Then reads once more, because after a crash of all nodes, writes wait for a successful read (sentinels.py).
         """
         clients = math.ceil(self.test.concurrency / len(self.session.world.nodes))
-        for count in () if self.test.world.simulated else (clients, 1):
+        for count in (clients, 1):
             reads = self._bursts.list_checks()[:1] * count
             self._bursts.burst(Request(self.now_ns(), node, read) for node in nodes for read in reads)
             await self._sleep_until(self.now_ns() + ANSWER_NS)
 
     async def _begin_calmly(self) -> None:
         """Lets the lives of keys begin without faults. The first burst of the round follows the last pause."""
-        for pause_ns in self._bursts.lives.list_calm_pauses():
+        for pause_ns in self._lives.list_calm_pauses():
             self._bursts.flow(NEVER)
             await self._send_to_idle_keys(self.session.world.nodes, CALM_WRITES)
             await self._sleep_until(self.now_ns() + pause_ns + self._election_ns // 8)
-            self._bursts.lives.end_idle_times()
+            self._lives.end_idle_times()
 
     async def _write_idle_keys(self, nodes: Collection[str], *, are_many: bool = False) -> None:
         """Sends a burst of writes to the keys whose lives are drawn, through these nodes in turn."""
         if self._has_key_lives:
-            is_cheap = self.test.world.simulated  # a request costs far less than a fault there
-            are_many = are_many or self._is("many-idle-keys", 2 if is_cheap else BACKLOG_EVERY)
+            are_many = are_many or self._is("many-idle-keys", self.many_idle_keys_every)
             await self._send_to_idle_keys(nodes, self._draw("idle-keys", *(BACKLOG if are_many else BURST)))
 
     async def _send_to_idle_keys(self, nodes: Collection[str], count: int) -> None:
@@ -426,6 +428,14 @@ class DenseRound(Round):
 
     async def _sleep_until(self, end_ns: int) -> None:
         await self.clients.work(wait_until(lambda _: False, min(end_ns, self._deadline_ns), poll_ns=SECOND))
+
+
+class FrugalSentinels(Sentinels):
+    """Waits for the answers before it tries more sentinels, because each costs a final read on every node."""
+
+    def _has_enough(self) -> bool:
+        running = self._tried.intersection(op.key for op in self._session.recorder.list_running())
+        return super()._has_enough() or len(running | self._acknowledged) > ACKNOWLEDGED
 
 
 class Successes:

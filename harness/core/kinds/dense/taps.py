@@ -9,12 +9,13 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 from typing import cast
 
-from sunder.harness.core.kinds.dense.bursts import POLL_GAP_NS, Bursts
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.running_world import Tap
 from sunder.nemeses.base import Link
 from sunder.nemeses.draw import choose
 from sunder.nemeses.rotation import CATCH_UP
+
+from .bursts import POLL_GAP_NS, Bursts
 
 
 class Taps:

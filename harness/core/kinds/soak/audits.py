@@ -11,12 +11,16 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from sunder.harness.common.errors import NodeProblem
-from sunder.harness.core.keys.keys import RECENT_NS
 from sunder.harness.core.keys.reads import audit
+from sunder.harness.core.monitoring.polling import Polling
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
+from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.judging.live import DISK_FULL
 from sunder.history.op import AUDITED
+
+from .retirement import RECENT_NS, SoakKeys
 
 POLL_NS = 100_000_000
 
@@ -42,13 +46,12 @@ class _Retired(NamedTuple):
 
 
 class Audits(Participant):
-    @classmethod
-    def is_needed(cls, session: Session) -> bool:
-        return session.has_windows
-
-    def __init__(self, session: Session) -> None:
+    def __init__(
+        self, session: Session, nemesis: Nemesis, keys: SoakKeys, inspector: Inspector, polling: Polling
+    ) -> None:
         super().__init__(session)
-        self._world, self._keys = session.world, session.keys
+        self._world, self._nemesis, self._keys = session.world, nemesis, keys
+        self._inspector, self._polling = inspector, polling
         self._goes_on = True
         self._recent = deque[_Retired]()
         self._waiting = deque[_Retired](maxlen=WAITING_MAX)
@@ -68,8 +71,7 @@ class Audits(Participant):
             self._goes_on = False
 
     async def end_round(self) -> None:
-        if not self.session.test.world.pacing.polls_nodes:
-            await self.session.alarms.poll()  # record the alarms now, so that an interrupted run has them too
+        await self._polling.update_alarms()  # so that an interrupted run has them too
 
     async def wind_down(self) -> None:
         self._keys.wanted += (await self.session.ask_judge("unsettled")).unsettled
@@ -87,7 +89,7 @@ class Audits(Participant):
         if (ended := self._keys.retire(now_ns)) is None:
             return False
         retired = _Retired(*ended, now_ns)
-        may_read = self._keys.generations <= BACKLOG_MAX and not self.session.inspector.forbids_reads
+        may_read = self._keys.generations <= BACKLOG_MAX and not self._inspector.forbids_reads
         is_read = may_read and not await self._read(retired.keys)
         (self._recent if is_read else self._waiting).append(retired)
         self._last_retired = max(self._last_retired, retired.generation)
@@ -96,8 +98,8 @@ class Audits(Participant):
 
     async def _read_again(self) -> bool:
         now_ns, session = self._world.now_ns(), self.session
-        is_calm = not session.nemesis.effects.standing and now_ns - self._keys.disturbed_ns >= CALM_NS
-        is_calm &= not session.inspector.forbids_reads
+        is_calm = not self._nemesis.effects.standing and now_ns - self._keys.disturbed_ns >= CALM_NS
+        is_calm &= not self._inspector.forbids_reads
         while self._recent and (not is_calm or now_ns - self._recent[0].time_ns > RECENT_NS):
             self._waiting.append(self._recent.popleft())
         if not self._waiting or not (is_calm or now_ns - self._waiting[0].time_ns > PATIENCE_NS):

@@ -1,11 +1,14 @@
 """A round with a steady load, in which each fault is injected at its planned time."""
 
+from collections.abc import Callable
+
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.rounds.clients import GRACE_NS, Clients
 from sunder.harness.core.rounds.round import Round
-from sunder.harness.core.rounds.serving import OUTAGE_OPERATIONS, ServiceWatch, is_down
+from sunder.harness.core.rounds.serving import OUTAGE_OPERATIONS, is_down
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.parts import Timing
-from sunder.harness.core.spec.planning import plan_faults
 from sunder.harness.core.spec.running_world import Pool, PoolOutput
 from sunder.history.generator import (
     MS,
@@ -19,7 +22,7 @@ from sunder.history.generator import (
     time_limit,
 )
 from sunder.nemeses.fault import Settle
-from sunder.nemeses.schedule import Schedule, follow_schedule
+from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 
 LATENESS_NS_MAX = 750 * MS
 LATENESS_SHARE = 0.15
@@ -32,8 +35,17 @@ FAILOVERS = 2
 class TimetableRound(Round):
     """The classic round of Jepsen. The faults come from the seed, or from the user's script."""
 
-    def __init__(self, session: Session, clients: Clients) -> None:
-        super().__init__(session, clients)
+    def __init__(
+        self,
+        session: Session,
+        nemesis: Nemesis,
+        keys: Keys,
+        clients: Clients,
+        replan: Callable[[int, int], list[TimedFault]],
+    ) -> None:
+        """`replan` returns the faults that another seed chooses from some time on."""
+        super().__init__(session, nemesis, keys, clients)
+        self._replan = replan
         self._pool: Pool | None = None
         self._deadline_ns: int | None = None
         """The time limit of the round, while its faults are injected."""
@@ -41,7 +53,7 @@ class TimetableRound(Round):
     async def start(self) -> None:
         session, operations = self.session, self.make_operations(self.test.rate)
         self._pool = session.world.open_pool(
-            PoolOutput(session.recorder, session.errors, session.count_unjudged)
+            PoolOutput(session.recorder, session.errors, self._count_unjudged)
         )
         self.clients.operations = await self._pool.start(operations) if self._pool else _Continued(operations)
 
@@ -78,7 +90,7 @@ class TimetableRound(Round):
             await clients.work_until(self.now_ns() + TICK_NS)
 
     def reseed(self, seed: int) -> None:
-        self.plan.replace_rest(plan_faults(self.test, seed, self.plan.now_ns))
+        self.plan.replace_rest(self._replan(seed, self.plan.now_ns))
         if self._deadline_ns is not None:
             self.clients.interpreter.generator = self._make_lead(self._deadline_ns)
 
@@ -90,14 +102,18 @@ class TimetableRound(Round):
         if self._pool:
             self._pool.close()
 
+    def _count_unjudged(self) -> int:
+        """Returns by how many events a judge is behind. Clients in other processes wait if that is too many."""
+        return 0
+
     def _find_stretch(self) -> float:
         """Returns by what factor the next round must be longer than planned, so that its faults outlast a failover."""
-        test, failover_ns = self.test, self.session.nemesis.effects.failover_ns
+        test, failover_ns = self.test, self.nemesis.effects.failover_ns
         is_chosen = test.nemesis_interval_seconds not in (
             None,
             Timing.of(test.database).nemesis_interval_seconds,
         )
-        if is_chosen or not test.has_own_rounds or self.session.is_soak:  # a soak must end in time
+        if is_chosen or not test.has_own_rounds:
             return 1
         if failover_ns < OUTAGE_OPERATIONS * SECOND / test.rate:  # it may have been a pause of the clients
             return 1
@@ -123,7 +139,7 @@ class TimetableRound(Round):
     def _is_quiet(self) -> bool:
         """Whether clients rest during the faults of this round. Then no outage could be measured."""
         _, settle = self.plan.next_round
-        is_possible = not self.session.is_soak and self.test.outage_max_seconds is None
+        is_possible = self.test.outage_max_seconds is None
         return is_possible and settle is not None and settle.fault == Settle(quiet=True)
 
     async def _outlast_outage(self) -> None:
@@ -133,10 +149,10 @@ class TimetableRound(Round):
         """
         session, clients = self.session, self.clients
         if self.test.outage_max_seconds is not None and not clients.interpreter.is_nemesis_busy:
-            await clients.work_during(session.nemesis.heal_all())
-            watch = ServiceWatch(session)
+            await clients.work_during(self.nemesis.heal_all())
+            watch = clients.watch_service()
             await clients.work_while(lambda: not watch.is_served())
-        if not session.nemesis.effects.standing:
+        if not self.nemesis.effects.standing:
             await clients.work_while(lambda: is_down(session))
 
 

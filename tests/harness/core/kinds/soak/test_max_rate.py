@@ -23,10 +23,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from sunder.harness.core.participants.new_keys import NewKeyProof
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.harness.core.participants.new_keys import NewKeyProof
 from sunder.harness.core.spec.running_world import Summary
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
