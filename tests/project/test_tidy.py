@@ -133,6 +133,7 @@ def test_every_file_is_imported() -> None:
         if path.relative_to(ROOT).parts[0] != "tests" and path.name not in ("__init__.py", "__main__.py")
         if (module := ".".join(("sunder", *path.relative_to(ROOT).with_suffix("").parts))) not in used
         and f"{path.parent.name}/{path.name}" not in text
+        and f"from .{path.stem} import" not in "".join(each.read_text() for each in path.parent.glob("*.py"))
     ]
     assert orphans == []
 

@@ -19,7 +19,6 @@ from simulated import NODES, Scene
 from examples import FEW
 from sunder.nemeses.fault import Action, Kill, Restart, Stop
 
-
 PLACES, SIZES = st.integers(0, 4), st.integers(0, 3)
 SETTINGS = st.fixed_dictionaries(
     {

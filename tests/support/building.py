@@ -9,11 +9,10 @@ import msgspec
 import sunder
 from sunder.harness.config.build import build_test
 from sunder.harness.config.settings import Settings
+from sunder.harness.core.assembly import Assembly
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.rounds.load import Load
-from sunder.harness.core.session import Session
+from sunder.harness.core.kinds import choose_kind
 from sunder.harness.core.spec import guarantees
-from sunder.harness.core.spec.planning import plan_faults
 from sunder.harness.core.spec.validation import find_problems
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.programs import Programs
@@ -72,7 +71,8 @@ def build_world(settings: Settings) -> Any:
 def faults_of(settings: Settings, seed: int) -> list[TimedFault]:
     """Returns the faults that this seed chooses."""
     first = seed if settings.seed is None else settings.seed
-    return plan_faults(build_test(msgspec.structs.replace(settings, seed=first)), seed)
+    test = build_test(msgspec.structs.replace(settings, seed=first))
+    return choose_kind(test).plan_faults(test, seed)
 
 
 def declared_by(settings: Settings) -> dict[str, Any]:
@@ -81,9 +81,13 @@ def declared_by(settings: Settings) -> dict[str, Any]:
     return guarantees.collect(test.database, test.workload)
 
 
-async def run_load(session: Session) -> None:
-    """Lets the clients and the nemesis of a session work for one round."""
-    load = Load(session)
-    await load.start()
-    await load.run_round()
-    await load.finish()
+def open_run(cluster: RunningCluster, **more: Any) -> Assembly:
+    """Returns the parts of a run on this cluster."""
+    return choose_kind(cluster.test)(cluster, **more)
+
+
+async def run_load(run: Assembly) -> None:
+    """Lets the clients and the nemesis work for one round."""
+    await run.load.start()
+    await run.load.run_round()
+    await run.load.finish()

@@ -163,14 +163,19 @@ def _of_faults(test: Test) -> Iterator[str]:  # noqa: PLR0912  a flat list of in
         yield f"membership needs a node that can join or leave: add --set spares=1, or use more than {MEMBERS_MIN} nodes"
     if test.script is not None and test.creeping_rot:
         yield "the schedule in `faults` sets the time of every fault: leave creeping-rot out"
-    if test.dense and (test.rounds or not test.can_have_rounds):
-        yield "--dense plans its own rounds: leave it out, or choose random faults with --set rounds=0"
-    if test.dense and (test.outage_max_seconds or is_long(test)):
-        yield "--dense sends few requests between its faults: add --no-dense to soaks, and to runs with --outage-max"
+    if test.dense:
+        yield from _of_dense_rounds(test)
     if test.file_system not in RULES:
         yield f"there is no file system {test.file_system!r}: choose one of {', '.join(RULES)}"
     if test.creeping_rot and families != {"rot", "kill"}:
         yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
+
+
+def _of_dense_rounds(test: Test) -> Iterator[str]:
+    if test.rounds or not test.can_have_rounds:
+        yield "--dense plans its own rounds: leave it out, or choose random faults with --set rounds=0"
+    if test.outage_max_seconds or is_long(test):
+        yield "--dense sends few requests between its faults: add --no-dense to soaks, and to runs with --outage-max"
 
 
 def _of_limits(test: Test) -> Iterator[str]:

@@ -298,7 +298,7 @@ class ClusterView(Protocol):
 
 
 class Check(msgspec.Struct, frozen=True):
-    """The result of checking one requirement of a world, such as disk space. `advice` says how to solve a problem."""
+    """The result of checking one requirement of a world, such as free memory. `advice` says how to solve a problem."""
 
     what: str
     found: str

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from building import StandIn, open_cluster, run_load
+from building import StandIn, open_cluster, open_run, run_load
 from generators import count
 from virtual_world import VirtualWorld
 
@@ -15,7 +15,6 @@ import sunder
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.nemesis.nemesis import Nemesis
-from sunder.harness.core.session import open_session
 from sunder.harness.core.spec.running_world import ON_INJECTED, Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import (
@@ -769,8 +768,8 @@ def test_a_replay_waits_for_restarted_nodes_only_if_the_recorded_run_did(left_st
 
     world = Slow()
     database = type("Toy", (sunder.Database,), {"client": sunder.Client})()
-    session = open_session(open_cluster(database, world, schedule=schedule, concurrency=2))
-    world.run(run_load(session))
+    parts = open_run(open_cluster(database, world, schedule=schedule, concurrency=2))
+    world.run(run_load(parts))
     assert world.injections == ([(restart, 3), (cut, 3)] if left_starting else [(restart, 10), (cut, 10)])
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from building import declared_by, faults_of
+from building import declared_by, faults_of, open_run
 
 import sunder
 from sunder import Result
@@ -18,7 +18,6 @@ from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.nemesis import nemesis
 from sunder.harness.core.nemesis.probes import RECENT_NS, Probes
 from sunder.harness.core.runner import run_rounds
-from sunder.harness.core.session import open_session
 from sunder.harness.databases.dynamo.probe import Probe
 from sunder.harness.judging.verdicts import judge
 from sunder.harness.worlds.nodes.remote import RemoteBroken
@@ -257,9 +256,12 @@ def test_slow_injections_make_a_run_longer_and_drop_no_fault(
 
     monkeypatch.setattr(SimWorld, "inject", slowly)
     asked = settings(nemesis="kill,pause", rounds=rounds)
-    session = open_session(RunningCluster.open(build_test(asked)))
-    real = dataclasses.replace(session.test, world=sunder.Docker())  # the simulator stands in for containers
-    history = read_journal(dataclasses.replace(session, test=real).record(run_rounds).journal)
+    parts = open_run(RunningCluster.open(build_test(asked)))
+    parts.test = dataclasses.replace(
+        parts.test, world=sunder.Docker()
+    )  # the simulator stands in for containers
+    parts.session = dataclasses.replace(parts.session, test=parts.test)
+    history = read_journal(parts.lifespan.record(run_rounds(parts)).journal)
     begun = [op.invoke.time for op in history.nemesis if not op.invoke.meta.get("heal")]
     planned = [t for t in faults_of(asked, 5) if isinstance(t.fault, Disruption)]
     assert len(begun) == len(planned) > 1 and not any(e.f == LEFT_OUT for e in history.events)

@@ -7,14 +7,13 @@ from queue import SimpleQueue
 from typing import Any
 
 import pytest
-from building import open_cluster, run_load
+from building import open_cluster, open_run, run_load
 from run_ends import read_final_state
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.running import run_checker
 from sunder.harness.core.client.driver import DriverConnection
-from sunder.harness.core.session import open_session
 from sunder.history.journal import read_journal
 from sunder.workloads.connection import Delivery
 
@@ -83,17 +82,17 @@ def run(defect: str, **methods: Any) -> tuple[sunder.Verdict, sunder.History]:
 
     world = VirtualWorld()
     database = type("Toy", (sunder.Database,), {"client": type("Own", (Client,), methods)})()
-    session = open_session(open_cluster(database, world, "watch", time_seconds=10, keys=3, concurrency=3))
+    parts = open_run(open_cluster(database, world, "watch", time_seconds=10, keys=3, concurrency=3))
 
     async def phases() -> None:
-        session.recorder.begin("safety")
-        await run_load(session)
-        session.recorder.begin("final")
-        await read_final_state(session)
-        session.cluster.streams.close()
+        parts.session.recorder.begin("safety")
+        await run_load(parts)
+        parts.session.recorder.begin("final")
+        await read_final_state(parts)
+        parts.cluster.streams.close()
 
     world.run(phases())
-    history = read_journal(session.journal.bytes())
+    history = read_journal(parts.session.journal.bytes())
     return run_checker("watch", history), history
 
 

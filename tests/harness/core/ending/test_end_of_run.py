@@ -4,13 +4,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar
 
 import pytest
-from building import open_cluster
+from building import open_cluster, open_run
 from run_ends import read_final_state, recover
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.harness.core.cluster.patience import CLUSTER
-from sunder.harness.core.session import open_session
 from sunder.history.cluster_state import EXITED
 from sunder.history.history import History
 from sunder.history.journal import read_journal
@@ -63,7 +62,7 @@ class Toy(sunder.Database):
         return True
 
 
-def session(
+def prepare(
     world: VirtualWorld,
     database: type[Toy] = Toy,
     keys: Any = "xy",
@@ -80,15 +79,15 @@ def session(
 
     Client.answer = answer or refuse_once
     schedule = Schedule(keys=tuple(keys)) if keys else None
-    return open_session(open_cluster(database(), world, workload, schedule=schedule, recovery_time_seconds=5))
+    return open_run(open_cluster(database(), world, workload, schedule=schedule, recovery_time_seconds=5))
 
 
 class Uncompared(Toy):
     replication = sunder.Replication(read_every_node=False)
 
 
-def recorded(session: Any) -> History:
-    return read_journal(session.journal.bytes())
+def recorded(run: Any) -> History:
+    return read_journal(run.session.journal.bytes())
 
 
 @pytest.mark.parametrize(
@@ -100,7 +99,7 @@ def test_the_recovery_waits_for_every_node_that_can_come_back(
     back_s: float, reason: str, waited_s: float, away: int
 ) -> None:
     world = SlowWorld(back_s, reason)
-    run = session(world, Uncompared)
+    run = prepare(world, Uncompared)
     world.run(recover(run))
     assert world.now_ns() / SECOND == pytest.approx(waited_s, abs=1)
     assert [each.value for each in recorded(run).select_observations("absent")] == [{"n2": reason}] * away
@@ -111,10 +110,10 @@ def test_the_recovery_waits_for_a_supporting_node(monkeypatch: pytest.MonkeyPatc
         async def absent(self) -> dict[str, str]:
             return {"proxy": "no answer"} if await super().absent() else {}
 
-    run = session(Proxied(40), Uncompared)
+    run = prepare(Proxied(40), Uncompared)
     monkeypatch.setattr(sunder.Test, "supporting_nodes", ("proxy",))
-    run.world.run(recover(run))
-    assert run.world.now_ns() / SECOND == pytest.approx(41, abs=1)
+    run.session.world.run(recover(run))
+    assert run.session.world.now_ns() / SECOND == pytest.approx(41, abs=1)
 
 
 @pytest.mark.parametrize(("back_s", "end_s"), [(0, 60), (55, 85)])
@@ -122,11 +121,11 @@ def test_the_time_for_the_last_reads_counts_from_the_end_of_a_slow_restart(back_
     class Usual(Uncompared):
         timing = sunder.Timing(last_read_seconds=30)
 
-    run = session(SlowWorld(back_s), Usual)
+    run = prepare(SlowWorld(back_s), Usual)
     run.cluster.patience.give_up(0, CLUSTER)
-    run.world.run(recover(run))
+    run.session.world.run(recover(run))
     limit_ns = run.cluster.patience.find_limit_ns(100 * SECOND, CLUSTER)
-    assert (run.world.now_ns() + limit_ns) / SECOND == pytest.approx(end_s, abs=1)
+    assert (run.session.world.now_ns() + limit_ns) / SECOND == pytest.approx(end_s, abs=1)
 
 
 def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
@@ -138,17 +137,17 @@ def test_the_recovery_does_not_wait_if_all_nodes_have_exited() -> None:
         async def formed(self, cluster: sunder.Cluster) -> bool:
             return False
 
-    run = session(Crashed(0), Unformed)
-    run.world.run(recover(run))
-    assert run.world.now_ns() < 5 * SECOND
+    run = prepare(Crashed(0), Unformed)
+    run.session.world.run(recover(run))
+    assert run.session.world.now_ns() < 5 * SECOND
     assert [each.value for each in recorded(run).select_observations("absent")] == [
-        dict.fromkeys(run.world.nodes, EXITED)
+        dict.fromkeys(run.session.world.nodes, EXITED)
     ]
 
 
 def test_the_recovery_uses_the_new_key_only_once() -> None:
-    run = session(UnsteadyWorld(0), Uncompared, keys=(), workload="set")
-    run.world.run(recover(run))
+    run = prepare(UnsteadyWorld(0), Uncompared, keys=(), workload="set")
+    run.session.world.run(recover(run))
     added = [o.invoke.value for o in recorded(run).client if o.f == "add"]
     assert added
     assert len(added) == len({*added})
@@ -162,32 +161,32 @@ def test_a_node_that_answers_no_read_does_not_delay_the_end_for_each_key() -> No
             await world.sleep(5 * SECOND)
             raise sunder.Indefinite("no answer")
 
-    run = session(world, keys=[*map(str, range(100))], answer=silent)
+    run = prepare(world, keys=[*map(str, range(100))], answer=silent)
     world.run(read_final_state(run))
     assert world.now_ns() <= 30 * SECOND
     assert {o.key for o in recorded(run).client if o.type == "ok"} == {*run.test.schedule.keys}
 
 
 def test_every_key_is_read_through_every_node_that_clients_use() -> None:
-    run = session(SlowWorld(0))
-    run.world.run(read_final_state(run))
+    run = prepare(SlowWorld(0))
+    run.session.world.run(read_final_state(run))
     reads = [(o.key, o.node, o.type) for o in recorded(run).client]
     assert {(key, node) for key, node, _ in reads} == {
-        (key, node) for key in "xy" for node in run.world.nodes
+        (key, node) for key in "xy" for node in run.session.world.nodes
     }
     assert [key for key, _, kind in reads if kind == "ok"].count("x") == 3
 
 
 def test_replicas_that_clients_never_use_are_not_read() -> None:
-    run = session(SlowWorld(0), Uncompared)
-    run.world.run(read_final_state(run))
+    run = prepare(SlowWorld(0), Uncompared)
+    run.session.world.run(read_final_state(run))
     assert len(recorded(run).client) == 2
 
 
 def test_the_final_reads_of_a_node_run_at_the_same_time() -> None:
     world = VirtualWorld()
 
-    run = session(world, keys=[f"k{i}" for i in range(80)], answer=lambda _node, _key: world.sleep(SECOND))
+    run = prepare(world, keys=[f"k{i}" for i in range(80)], answer=lambda _node, _key: world.sleep(SECOND))
     world.run(read_final_state(run))
     read = [(o.node, o.key) for o in recorded(run).client if o.type == "ok"]
     assert len(read) == len({*read}) == 240

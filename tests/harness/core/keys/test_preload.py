@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any, ClassVar
 
 import pytest
-from building import open_cluster
+from building import open_cluster, open_run
 from timed_histories import NODES, probe, tell
 from virtual_world import VirtualWorld
 
@@ -13,7 +13,6 @@ from sunder.checkers.health.preload import Preload
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.config.registry import database_of
 from sunder.harness.core.keys import preload
-from sunder.harness.core.session import open_session
 from sunder.harness.core.spec.progress import Progress
 from sunder.history.journal import MemoryJournal, read_journal
 from sunder.history.op import Header
@@ -54,7 +53,7 @@ def filled(size_mb: int, recorder: Recorder | None = None) -> list[str]:
         said.append(made.phase)
 
     cluster = open_cluster(database_of(Store)(), world, preload_mb=size_mb, concurrency=4)
-    session = open_session(cluster, progress=progress)
+    session = open_run(cluster, progress=progress).session
     session = replace(session, recorder=recorder or session.recorder)
 
     async def run() -> None:

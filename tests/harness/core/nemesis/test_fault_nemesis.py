@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 import pytest
-from building import open_cluster
+from building import open_cluster, open_run
 from scenes import scene
 from sim_toy import in_simulator, world
 from virtual_world import VirtualWorld
@@ -12,7 +12,6 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.nemesis.targets import Targets
-from sunder.harness.core.session import open_session
 from sunder.harness.worlds.simulator.simulation import SimWorld
 from sunder.history.generator import draws
 from sunder.history.journal import MemoryJournal
@@ -180,11 +179,11 @@ def test_a_fault_aimed_at_a_key_follows_it_to_its_newest_generation() -> None:
             return {key: ["n2"] for key in keys}
 
     planned = [TimedFault(0, Kill(("primaries of k0", "primaries of k1")))]
-    session = open_session(open_cluster(Toy(), VirtualWorld(), schedule=Schedule()))
+    parts = open_run(open_cluster(Toy(), VirtualWorld(), schedule=Schedule()))
     for process, key in enumerate(["k0", "k1-w0", "k1-w1"]):
-        session.recorder.invoke(Op(process, "invoke", "put", key, process))
-    finder = Finder(session.cluster, session.recorder)
-    targets = Targets(session.world, draws(0), finder, planned, name_key=session.keys.name_now)
-    session.world.run(targets.update())
+        parts.session.recorder.invoke(Op(process, "invoke", "put", key, process))
+    finder = Finder(parts.cluster, parts.session.recorder)
+    targets = Targets(parts.session.world, draws(0), finder, planned, name_key=parts.keys.name_now)
+    parts.session.world.run(targets.update())
     assert asked == ["k0", "k1-w1"]
     assert targets.replicas["primaries of k1"] == ("n2",)

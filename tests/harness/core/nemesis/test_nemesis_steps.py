@@ -13,8 +13,8 @@ from virtual_world import VirtualWorld
 import sunder
 from sunder.checkers.health.faults import UNAIMED
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.kinds import choose_kind
 from sunder.harness.core.nemesis import nemesis as module
-from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.nemesis.survivors import Survivors
 from sunder.harness.core.nemesis.targets import UPDATE_EVERY_NS, Targets
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
@@ -61,7 +61,7 @@ class Scene(VirtualWorld):
 
         self.journal, self.cluster = MemoryJournal(Header()), open_cluster(Toy(), self, **more)
         self.recorder = Recorder(self.journal, self.now_ns)
-        self.nemesis = Nemesis(
+        self.nemesis = choose_kind(self.cluster.test).nemesis_class(
             self.cluster, sunder.Inspector(self.cluster, self.recorder), self.recorder, draws(0), planned
         )
         self.nemesis.await_repairs = self.await_repairs

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar
 
 import pytest
-from building import open_cluster
+from building import open_cluster, open_run
 from run_ends import read_final_state, recover
 from virtual_world import VirtualWorld
 
@@ -14,7 +14,6 @@ from sunder.checkers.figures.convergence import read_agreement
 from sunder.checkers.running import check_all
 from sunder.checkers.verdict import Valid, Verdict
 from sunder.harness.core.client.driver import DriverConnection
-from sunder.harness.core.session import open_session
 from sunder.harness.results.report import agreement
 from sunder.history.history import History
 from sunder.history.journal import MemoryJournal, read_journal
@@ -77,9 +76,9 @@ def end_run(answers: Answers, guarantee: str, *, follow_leader: str = "none", **
     }
     kind = type("Toy", (Client,), own)
     database = type("Replicated", (Formed,), {"client": kind})()
-    session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",)), **settings))
-    session.cluster.leaders.choose_node = lambda current: session.cluster.node("n1")
-    journal, recorder = session.journal, session.recorder
+    parts = open_run(open_cluster(database, world, schedule=Schedule(keys=("x",)), **settings))
+    parts.cluster.leaders.choose_node = lambda current: parts.cluster.node("n1")
+    journal, recorder = parts.session.journal, parts.session.recorder
 
     async def last_phases() -> None:
         for value in (5, 7):
@@ -87,9 +86,9 @@ def end_run(answers: Answers, guarantee: str, *, follow_leader: str = "none", **
                 recorder.invoke(Op(0, "invoke", "put", "x", value, node="n1")).complete_as("ok", value)
             )
         recorder.begin("recovery")
-        await recover(session)
+        await recover(parts)
         recorder.begin("final")
-        await read_final_state(session)
+        await read_final_state(parts)
 
     world.run(last_phases())
     return read_journal(journal.bytes())
@@ -233,9 +232,9 @@ def test_final_reads_wait_for_a_standby_only_if_another_one_serves(
         return 7 if serves else ConnectionRefusedError()
 
     database = type("Replicated", (Formed,), {"client": type("Toy", (Client,), {"answer": answer})})()
-    session = open_session(open_cluster(database, world, schedule=Schedule(keys=("x",))))
-    session.cluster.formation.refuses_by_design = lambda node: node != "n1"
-    world.run(read_final_state(session))
-    done = read_journal(session.journal.bytes()).operations
+    parts = open_run(open_cluster(database, world, schedule=Schedule(keys=("x",))))
+    parts.cluster.formation.refuses_by_design = lambda node: node != "n1"
+    world.run(read_final_state(parts))
+    done = read_journal(parts.session.journal.bytes()).operations
     assert {o.invoke.node for o in done if (o.f, o.type) == ("get", "ok")} == read
     assert world.now_ns() < 6e9 < sunder.Timing.of(database).last_read_seconds * 1e9

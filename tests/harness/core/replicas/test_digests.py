@@ -5,17 +5,14 @@ from typing import Any
 
 import msgspec
 import pytest
-from building import make_test, open_cluster
-from run_ends import open_watcher
+from building import make_test, open_cluster, open_run
 from timed_histories import probe, tell
 from virtual_world import VirtualWorld
 
 import sunder
 from sunder.checkers.health.digests import Catchup
 from sunder.checkers.running import run_checker
-from sunder.harness.core.replicas.comparisons import Comparisons
 from sunder.harness.core.replicas.instruments import Instruments
-from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import guarantees
 from sunder.harness.results.report import member_progress
 from sunder.history.journal import read_journal
@@ -47,21 +44,21 @@ def make_database(answer: Callable[[str], Any]) -> sunder.Database:
 def compare(answers: Answers, *, first: Any = (0, "empty"), left: tuple[str, ...] = ()) -> sunder.Verdict:
     world = VirtualWorld()
     database = make_database(
-        lambda node: answers(node, world.now_ns() / 1e9) if session.recorder.phase == "final" else first
+        lambda node: answers(node, world.now_ns() / 1e9) if parts.session.recorder.phase == "final" else first
     )
-    session = open_session(open_cluster(database, world))
-    session.cluster.unusable.update(left)
+    parts = open_run(open_cluster(database, world))
+    parts.cluster.unusable.update(left)
 
     async def run() -> None:
-        await Instruments(session).set_up()
-        session.recorder.complete(
-            session.recorder.invoke(Op(0, "invoke", "put", "x", 1)).complete_as("ok", 1)
+        await Instruments(parts.session, parts.inspector).set_up()
+        parts.session.recorder.complete(
+            parts.session.recorder.invoke(Op(0, "invoke", "put", "x", 1)).complete_as("ok", 1)
         )
-        session.recorder.begin("final")
-        await Comparisons(session, open_watcher(session)).compare_members_at_end()
+        parts.session.recorder.begin("final")
+        await parts.comparisons.compare_members_at_end()
 
     world.run(run())
-    history = read_journal(session.journal.bytes())
+    history = read_journal(parts.session.journal.bytes())
     assert "digests" in history.header.obligations
     return run_checker("digests", history)
 
@@ -104,16 +101,16 @@ def test_the_member_that_stays_different_is_named(answers: Answers, kind: str) -
 
 def test_a_difference_that_a_round_has_proved_is_not_awaited_again() -> None:
     world = VirtualWorld()
-    session = open_session(open_cluster(make_database(lambda node: "xyz" if node == "n2" else "abc"), world))
-    comparisons = Comparisons(session, open_watcher(session))
+    parts = open_run(open_cluster(make_database(lambda node: "xyz" if node == "n2" else "abc"), world))
+    comparisons = parts.comparisons
 
     async def run() -> None:
         assert await comparisons.compare_members(1)
         await comparisons.compare_members_at_end()
 
     world.run(run())
-    assert run_checker("digests", read_journal(session.journal.bytes())).valid == "invalid"
-    assert world.now_ns() < 1.5 * session.test.recovery_ns
+    assert run_checker("digests", read_journal(parts.session.journal.bytes())).valid == "invalid"
+    assert world.now_ns() < 1.5 * parts.test.recovery_ns
 
 
 def test_a_member_that_has_left_does_not_count() -> None:

@@ -19,7 +19,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 import simulated_time
-from building import guarantees_of, make_test, open_cluster, problems_of, program_of
+from building import guarantees_of, make_test, open_cluster, open_run, problems_of, program_of
 from commands import python
 from scenes import scene
 from virtual_world import VirtualWorld
@@ -32,7 +32,6 @@ from sunder.harness.config.registry import DATABASES, database_of
 from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.cluster import formation
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.session import open_session
 from sunder.harness.core.spec import declaration
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.databases import etcd, redis
@@ -389,8 +388,8 @@ class Ledger(sunder.Database):
 
 
 def obligations_of(database: type[sunder.Database], workload: str) -> set[str]:
-    session = open_session(open_cluster(database(), VirtualWorld(), workload))
-    return {*read_journal(session.journal.bytes()).header.obligations}
+    parts = open_run(open_cluster(database(), VirtualWorld(), workload))
+    return {*read_journal(parts.session.journal.bytes()).header.obligations}
 
 
 def test_no_attribute_removes_an_obligation_without_a_waiver() -> None:

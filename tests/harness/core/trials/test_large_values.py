@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Any, ClassVar
 
 import pytest
-from building import open_cluster, problems_of, run_load
+from building import open_cluster, open_run, problems_of, run_load
 from virtual_world import VirtualWorld
 
 import sunder
@@ -12,7 +12,6 @@ from sunder.checkers.running import check_all
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.config.variation import draw_settings
-from sunder.harness.core.session import open_session
 from sunder.history.history import History
 from sunder.history.journal import read_journal
 
@@ -81,9 +80,9 @@ def run(workload: str, damage: Callable[[str], Any] = str.encode, *, large_value
     Memory.damage = damage
     world = VirtualWorld()
     more = {"large_values": large_values, "time_seconds": 3, "rounds": 1, "keys": 2}
-    session: Any = open_session(open_cluster(Declared(), world, workload, **more))
-    world.run(run_load(session))
-    return read_journal(session.journal.bytes())
+    parts: Any = open_run(open_cluster(Declared(), world, workload, **more))
+    world.run(run_load(parts))
+    return read_journal(parts.session.journal.bytes())
 
 
 @pytest.mark.parametrize("workload", ["register", "cas-register", "watch", "queue", "log"])

@@ -23,10 +23,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from sunder.harness.core.participants.new_keys import NewKeyProof
 from virtual_world import VirtualWorld
 
 import sunder
+from sunder.harness.core.keys.new_keys import NewKeyProof
+from sunder.harness.core.participant import Participant
 from sunder.harness.core.spec.running_world import Summary
 from sunder.harness.judging import run_files
 from sunder.harness.worlds.nodes.client_processes import ClientProcesses
@@ -78,7 +79,7 @@ server: Server
 def serving(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     # Some of these clients kill their process at a write, so none may write before the load.
-    monkeypatch.setattr(NewKeyProof, "is_needed", lambda session: False)
+    monkeypatch.setattr(NewKeyProof, "set_up", Participant.set_up)
     global server
     with Server() as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()

@@ -8,12 +8,11 @@ from typing import Any
 
 import msgspec
 import pytest
-from building import open_cluster, run_load
+from building import open_cluster, open_run, run_load
 from virtual_world import VirtualWorld
 
 import sunder
-from sunder.harness.core.rounds.load import Load
-from sunder.harness.core.session import Session, open_session
+from sunder.harness.core.assembly import Assembly
 from sunder.harness.core.spec.running_world import ON_INJECTED
 from sunder.harness.reproduce import long_runs
 from sunder.history.cluster_state import ClusterState
@@ -48,7 +47,7 @@ class Timed(VirtualWorld):
         return Evidence(True, "", injected_ns, self.now_ns())
 
 
-def prepare(world: Timed, failover_seconds: float = 0, **settings: Any) -> Session:
+def prepare(world: Timed, failover_seconds: float = 0, **settings: Any) -> Assembly:
     class Client(sunder.Client):
         timeout_seconds = 0
 
@@ -66,20 +65,20 @@ def prepare(world: Timed, failover_seconds: float = 0, **settings: Any) -> Sessi
     database = type(
         "Toy", (sunder.Database,), {"client": Client, "timing": sunder.Timing(nemesis_interval_seconds=1)}
     )()
-    return open_session(open_cluster(database, world, **{"time_seconds": 8, "rate": 50, **settings}))
+    return open_run(open_cluster(database, world, **{"time_seconds": 8, "rate": 50, **settings}))
 
 
 def play(world: Timed, faults: str | Schedule) -> History:
     chosen = {"script": sunder.FaultScript(faults)} if isinstance(faults, str) else {"schedule": faults}
-    session = prepare(world, concurrency=2, **chosen)
+    parts = prepare(world, concurrency=2, **chosen)
 
     async def main() -> None:
-        await run_load(session)
-        await session.nemesis.probes.idle()
+        await run_load(parts)
+        await parts.nemesis.probes.idle()
 
     world.run(main())
-    assert not session.errors
-    return read_journal(session.journal.bytes())
+    assert not parts.session.errors
+    return read_journal(parts.session.journal.bytes())
 
 
 BOTH = """
@@ -192,15 +191,15 @@ def test_a_look_that_a_step_has_disturbed_is_repeated() -> None:
 def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
     def list_pauses(failover_seconds: float, **more: Any) -> list[float]:
         world = Timed()
-        session = prepare(world, failover_seconds, faults=[PAUSE], time_seconds=20, seed=1, **more)
+        parts = prepare(world, failover_seconds, faults=[PAUSE], time_seconds=20, seed=1, **more)
 
         async def main() -> None:
-            load = Load(session)
+            load = parts.load
             await load.start()
             while await load.run_round():
-                step = session.nemesis.begin_settle()
-                await session.nemesis.heal_all()
-                session.nemesis.end_settle(step, Evidence(True, "", 0, 0))
+                step = parts.nemesis.begin_settle()
+                await parts.nemesis.heal_all()
+                parts.nemesis.end_settle(step, Evidence(True, "", 0, 0))
             await load.finish()
 
         world.run(main())
@@ -217,20 +216,20 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
 def play_dense(world: Timed, seed: int, seconds: float) -> tuple[float, set[str]]:
     """Returns when the last round has ended, and the steps that were taken."""
     faults = [PAUSE, PARTITION]
-    session = prepare(world, faults=faults, dense=True, time_seconds=seconds, seed=seed, concurrency=2)
+    parts = prepare(world, faults=faults, dense=True, time_seconds=seconds, seed=seed, concurrency=2)
 
     async def main() -> None:
-        load = Load(session)
+        load = parts.load
         await load.start()
         while await load.run_round():
-            step = session.nemesis.begin_settle()
-            await session.nemesis.heal_all()
-            assert not session.nemesis.effects.standing
-            session.nemesis.end_settle(step, Evidence(True, "", 0, 0))
+            step = parts.nemesis.begin_settle()
+            await parts.nemesis.heal_all()
+            assert not parts.nemesis.effects.standing
+            parts.nemesis.end_settle(step, Evidence(True, "", 0, 0))
         await load.finish()
 
     world.run(main())
-    assert not session.errors
+    assert not parts.session.errors
     return world.now_ns() / SECOND, {name.split()[0] for name, _ in world.injections}
 
 
