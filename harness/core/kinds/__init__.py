@@ -5,14 +5,16 @@ from pkgutil import resolve_name
 from sunder.harness.core.assembly import Assembly
 from sunder.harness.core.spec.test import Test
 
-KINDS = (
+_PLACES = (
     "dense:Dense",
     "soak:Soak",
     "timetable:Timetable",
 )
 """The folder and the class of each kind. A test gets the first that fits."""
 
+# They are loaded at once, because a run in lockstep must not depend on which modules were loaded before it.
+KINDS: list[type[Assembly]] = [resolve_name(f"{__name__}.{each}") for each in _PLACES]
+
 
 def choose_kind(test: Test, *, has_judge: bool = False) -> type[Assembly]:
-    kinds = (resolve_name(f"{__name__}.{each}") for each in KINDS)
-    return next(kind for kind in kinds if kind.fits(test, has_judge=has_judge))
+    return next(kind for kind in KINDS if kind.fits(test, has_judge=has_judge))
