@@ -145,7 +145,7 @@ def _start_without_crash(control: Test) -> Result | None:
 
 
 def _try_large_values(test: Test) -> Result:
-    """Runs the trial of large values on a cluster without faults (participants/value_limit.py)."""
+    """Runs the trial of large values on a cluster without faults (trials/value_limit.py)."""
     display.detail(lambda: "trying large values")
     return _run_aside(
         replace(test, faults=(), script=None, schedule=None, crashed_start=False, jitter=False, reached=None)
