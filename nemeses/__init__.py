@@ -1,44 +1,16 @@
-"""Faults as plain values, and the plans that decide when they happen.
+"""Faults as plain values, and the plans that decide when they happen. base.py says how a fault is declared.
 
-This module exports the families for `Test.faults`.
+This module exports each family for `Test.faults` under its name in capitals, such as `KILL` or `DISK_FULL`.
 """
 
-from sunder.nemeses.client import CLIENT
-from sunder.nemeses.clock import clock as CLOCK
-from sunder.nemeses.disk import disk_full as DISK_FULL
-from sunder.nemeses.disk import fsync as FSYNC
-from sunder.nemeses.disk import rollback as ROLLBACK
-from sunder.nemeses.disk import rot as ROT
-from sunder.nemeses.disk import slow_disk as SLOW_DISK
-from sunder.nemeses.disk import wipe as WIPE
-from sunder.nemeses.failpoint import failpoint as FAILPOINT
-from sunder.nemeses.membership import MEMBERSHIP
-from sunder.nemeses.network import network as NETWORK
-from sunder.nemeses.partition import partition as PARTITION
-from sunder.nemeses.process import kill as KILL
-from sunder.nemeses.process import new_address as NEW_ADDRESS
-from sunder.nemeses.process import pause as PAUSE
-from sunder.nemeses.process import power as POWER
-from sunder.nemeses.process import stop as STOP
-from sunder.nemeses.process import throttle as THROTTLE
+from sunder.nemeses.base import Family
+from sunder.nemeses.fault import FAMILIES, FAMILY
 
-__all__ = [
-    "CLIENT",
-    "CLOCK",
-    "DISK_FULL",
-    "FAILPOINT",
-    "FSYNC",
-    "KILL",
-    "MEMBERSHIP",
-    "NETWORK",
-    "NEW_ADDRESS",
-    "PARTITION",
-    "PAUSE",
-    "POWER",
-    "ROLLBACK",
-    "ROT",
-    "SLOW_DISK",
-    "STOP",
-    "THROTTLE",
-    "WIPE",
-]
+_EXPORTED = {name.upper().replace("-", "_"): FAMILY[name] for name in FAMILIES}
+__all__ = [*_EXPORTED]  # noqa: PLE0604  # pyright: ignore[reportUnsupportedDunderAll]
+
+
+def __getattr__(name: str) -> Family:
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return _EXPORTED[name]

@@ -1,43 +1,45 @@
 """Faults on clients, which may hold a lock or have an open transaction at that time."""
 
-from sunder.nemeses.base import Base, Family, OfNodes
+from sunder.nemeses.base import Disruption, Heal, NodeFault, some
 from sunder.nemeses.draw import Draw, between
 from sunder.nemeses.harm import Harm
-from sunder.nemeses.process import some
 
 
-class ResumeClients(Base, frozen=True, tag="resume-clients"):
+class ResumeClients(Heal, frozen=True, tag="resume-clients"):
     """Continues all paused clients."""
 
-    family = "client"
+    family, turn, proof = "client", 8, "no client was paused any more"
+    lanes, is_single = ("clients",), True
 
 
-class PauseClients(Base, frozen=True, tag="pause-clients"):
+class PauseClients(Disruption, frozen=True, tag="pause-clients"):
     """Suspends the processes of clients with SIGSTOP. Their connections stay open, but they renew no leases."""
 
     family, heal, effect = "client", ResumeClients, "clients paused"
-    harm = Harm.CLIENT_FROZEN
+    harm, lanes, color = Harm.CLIENT_FROZEN, ResumeClients.lanes, "pause"
+    summary = "Pauses clients, kills them, or cuts them off from some nodes. They may hold locks or have open transactions."
 
     clients: tuple[int, ...]
     """The numbers of the clients, from 0."""
 
 
-class KillClients(Base, frozen=True, tag="kill-clients"):
+class KillClients(Disruption, frozen=True, tag="kill-clients"):
     """Kills the processes of clients with SIGKILL. New clients replace them."""
 
     family, heal, effect = "client", ResumeClients, "clients killed"
-    harm = Harm.CLIENT_DOWN
+    harm, lanes, instant = Harm.CLIENT_DOWN, ResumeClients.lanes, True
 
     clients: tuple[int, ...]
 
 
-class ReconnectClients(Base, frozen=True, tag="reconnect-clients"):
+class ReconnectClients(Heal, frozen=True, tag="reconnect-clients"):
     """Lets clients reach all nodes again."""
 
-    family = "client"
+    family, turn, proof = "client", 9, "clients reached the nodes again"
+    is_single = True
 
 
-class CutOffClients(OfNodes, frozen=True, tag="cut-off-clients"):
+class CutOffClients(NodeFault, frozen=True, tag="cut-off-clients"):
     """Blocks all packets from clients to these nodes. The nodes can still reach each other."""
 
     family, heal, effect = "client", ReconnectClients, "cut off from clients"
@@ -62,11 +64,3 @@ def random_fault(
     mixed = sorted(range(count), key=lambda client: draw("clients", number, client))
     chosen = mixed[: between(1, most, draw, "clients-count", number)]
     return (KillClients if choice == 1 else PauseClients)(tuple(sorted(chosen)))
-
-
-CLIENT = Family(
-    "client",
-    "Pauses clients, kills them, or cuts them off from some nodes. They may hold locks or have open transactions.",
-    "clients",
-    color="pause",
-)

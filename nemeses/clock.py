@@ -1,6 +1,6 @@
 """Clock faults: wall clocks that jump, drift, or jump back and forth."""
 
-from sunder.nemeses.base import Base, OfNodes, family
+from sunder.nemeses.base import Disruption, Heal, OfNodes
 from sunder.nemeses.draw import Draw, between, shuffle_items
 from sunder.nemeses.harm import Harm
 
@@ -21,26 +21,35 @@ STROBE_NS_MIN, STROBE_NS_MAX = 1_000_000, 4_000_000_000
 """The shortest and longest possible period of a strobe."""
 
 
-class ResetClocks(Base, frozen=True, tag="reset-clocks"):
+class ResetClocks(Heal, frozen=True, tag="reset-clocks"):
     """Sets all wall clocks to the correct time."""
 
-    family = "clock"
+    family, turn, proof = "clock", 6, "all clocks were right again"
+    lanes, is_single = ("clocks",), True
 
 
-class Skew(Base, frozen=True, tag="skew"):
+class WrongClock(Disruption, frozen=True):
+    family, heal, harm, lanes = "clock", ResetClocks, Harm.CLOCK, ResetClocks.lanes
+    summary = "Makes wall clocks jump by up to two minutes, drift, or jump back and forth. Monotonic clocks stay correct."
+
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        """One fault in eight is a drift, one in eight is a strobe, and the remaining ones are jumps."""
+        return {0: drift, 1: strobe}.get(draw("clock-kind", number) % 8, skew)(nodes, draw, number)
+
+
+class Skew(WrongClock, frozen=True, tag="skew"):
     """Sets each node's wall clock to the true time plus an offset in nanoseconds, which may be negative."""
 
-    family, heal, effect = "clock", ResetClocks, "clock"
-    harm = Harm.CLOCK
+    effect = "clock"
 
     offsets_ns: dict[str, int]
 
 
-class Drift(Base, frozen=True, tag="drift"):
+class Drift(WrongClock, frozen=True, tag="drift"):
     """Makes each node's wall clock run faster by a number of parts per million. With a negative number, it runs slower."""
 
-    family, heal, effect = "clock", ResetClocks, "clock drifts"
-    harm = Harm.CLOCK
+    effect = "clock drifts"
 
     rates_ppm: dict[str, int]
 
@@ -49,11 +58,10 @@ class Drift(Base, frozen=True, tag="drift"):
         return "" if possible else f"the drift must be more than {-MILLION} and at most {MILLION} ppm"
 
 
-class Strobe(OfNodes, frozen=True, tag="strobe"):
+class Strobe(OfNodes, WrongClock, frozen=True, tag="strobe"):
     """Makes the wall clocks jump ahead by `step_ns` and back again. This happens once every `period_ns`."""
 
-    family, heal, effect = "clock", ResetClocks, "clock jumps"
-    harm = Harm.CLOCK
+    effect = "clock jumps"
 
     step_ns: int
     period_ns: int
@@ -64,21 +72,6 @@ class Strobe(OfNodes, frozen=True, tag="strobe"):
 
 
 ClockFault = Skew | Drift | Strobe | ResetClocks
-
-
-@family("clocks")
-def clock(nodes: tuple[str, ...], draw: Draw, number: int) -> Skew | Drift | Strobe:
-    """Makes wall clocks jump by up to two minutes, drift, or jump back and forth.
-
-    One fault in eight is a drift, one in eight is a strobe, and the remaining ones are jumps.
-    """
-    match draw("clock-kind", number) % 8:
-        case 0:
-            return drift(nodes, draw, number)
-        case 1:
-            return strobe(nodes, draw, number)
-        case _:
-            return skew(nodes, draw, number)
 
 
 def skew(nodes: tuple[str, ...], draw: Draw, number: int) -> Skew:

@@ -2,8 +2,8 @@
 
 from typing import Literal
 
-from sunder.nemeses.base import Family, OfNodes
-from sunder.nemeses.draw import Draw, shuffle_items
+from sunder.nemeses.base import Family, Heal, NodeFault, OfNodes, one
+from sunder.nemeses.draw import Draw
 from sunder.nemeses.harm import Harm
 
 Values = tuple[tuple[str, str | int | float | bool], ...]
@@ -16,19 +16,21 @@ UNHEALED = "unhealed"
 """The entry in the evidence of EndCustom that lists the nodes on which the fault may still be active."""
 
 
-class EndCustom(OfNodes, frozen=True, tag="end-custom"):
+class EndCustom(OfNodes, Heal, frozen=True, tag="end-custom"):
     """Ends the faults of one family on these nodes."""
 
-    family: str
+    proof, takes_time = "`observe` showed the end of the fault", True
+
+    family: str  # pyright: ignore[reportIncompatibleVariableOverride]  a field, since it is the user's
 
 
-class Custom(OfNodes, frozen=True, tag="custom"):
+class Custom(NodeFault, frozen=True, tag="custom"):
     """A fault that the user's code injects. Each of these faults is a family of its own."""
 
     heal, effect = EndCustom, "custom fault"
     harm = Harm.UNDECLARED
 
-    family: str
+    family: str  # pyright: ignore[reportIncompatibleVariableOverride]  a field, since it is the user's
     values: Values = ()
     """The options of the fault, with their values."""
     instant: bool = False
@@ -40,16 +42,20 @@ def family(
     description: str,
     options: dict[str, tuple[str | int | float | bool, ...]],
     affects: Literal["links", "processes", "database"] = "database",
+    harm: Harm = Harm.UNDECLARED,
     *,
     instant: bool,
 ) -> Family:
-    """Returns the family of a user's fault. The fault hits one random node, with random values of its options."""
+    """Returns the family of a user's fault. The fault hits one random node, with random values of its options.
+
+    sunder cannot know how the user's code ends a process, so it assumes an orderly stop.
+    """
 
     def choose(nodes: tuple[str, ...], draw: Draw, number: int) -> Custom:
         values = tuple(
             (option, choices[draw(name, option, number) % len(choices)])
             for option, choices in options.items()
         )
-        return Custom(shuffle_items(nodes, draw, name, number)[:1], name, values, instant)
+        return Custom(one(nodes, draw, name, number), name, values, instant)
 
-    return Family(name, description, affects, choose, color="custom", instant=instant)
+    return Family(name, description, affects, choose, harm, instant=instant, is_orderly=Harm.DOWN in harm)

@@ -3,7 +3,7 @@
 This page has the whole policy, and docs/decisions/search-rules.md has the evidence for each rule.
 
 A job (harness/config/variation.py)
-    The seed chooses the sizes and the options. Each job has the five fault families of CORE, maintenance, and a few other
+    The seed chooses the sizes and the options. Each job has the fault families of CORE, maintenance, and a few other
     families. Only the choice of these other families is balanced across jobs: the least used come first, and a use that
     had an effect counts twice. In the simulator, jobs are so cheap that each gets only one of the SEPARATIONS (partition
     or pause) and one kind of crash, and the seed alone chooses.
@@ -53,21 +53,26 @@ from sunder.nemeses.failpoint import (
     ANY_MOMENT,
     STOP_HOLD_NS_MIN,
     WAIT_NS_MAX,
-    AtFailpoint,
     ErrorAtFailpoint,
     FailpointFault,
     StopAtFailpoint,
     vary_error,
 )
-from sunder.nemeses.fault import Disruption, Partition, Settle, Wipe, undo
+from sunder.nemeses.fault import FAMILY, Disruption, Partition, Settle, Wipe, select_families, undo
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.partition import block_links, deafen
-from sunder.nemeses.plan import CRASHES, Injections, Scope
-from sunder.nemeses.rotation import HARD_CRASHES, SEPARATIONS, WAITS, Rotation
+from sunder.nemeses.plan import Injections, Scope
+from sunder.nemeses.rotation import WAITS, Rotation
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import LAST, LEADER, VICTIM, find_victim, resolve_targets
 
-CORE = (*SEPARATIONS, *HARD_CRASHES, "failpoint")
-"""The families that rotations use."""
+SEPARATIONS = select_families(lambda family: family.separates)
+CORE = (
+    *SEPARATIONS,
+    *select_families(lambda family: family.crashes_hard and not family.on_request),
+    "failpoint",
+)
+"""The built-in families that rotations prefer. Those of users take turns with the other families of jobs."""
 
 RARE_EVERY = 4
 """One round in this many is of the less common kind (mixed round or rotation).
@@ -102,11 +107,14 @@ def plan_last_crash(
     they could repair each other. So if the run uses `disk-full`, all disks fill up right before this crash. Half of the
     runs without disk errors get no such round, because a restart would also repair state that is wrong only in memory.
     """
-    family = next((each for each in ("power", "kill") if each in families), "")
-    has_disk_errors = "disk-full" in families or "fsync" in families
-    if not (family and nodes) or (not has_disk_errors and draw("last-crash") % 2):
+    crashes = [FAMILY[name] for name in select_families(lambda family: family.crashes_hard, families)]
+    has_disk_errors = select_families(
+        lambda family: family.harm & (Harm.DISK_FULL | Harm.DISK_ERROR), families
+    )
+    if not (crashes and nodes) or (not has_disk_errors and draw("last-crash") % 2):
         return []
-    crash, order = CRASHES[family](nodes), SERIES_MAX * (after.order // SERIES_MAX + 1)
+    crash = max(crashes, key=lambda family: len(family.harm)).hit(nodes, draw, 0)
+    order = SERIES_MAX * (after.order // SERIES_MAX + 1)
     steps = [TimedFault(0, each) for each in (crash, undo(crash), Settle())]
     if "disk-full" in families:
         fill = FillDisk(nodes)
@@ -151,7 +159,9 @@ class DenseInjections(Injections):
         families, away = self._list_families(), self._list_away()
         unused = tuple(each for each in families if not self._uses[each])
         if away and self._owes_rotation:
-            unused = tuple(each for each in unused if each not in (*SEPARATIONS, *HARD_CRASHES))
+            unused = tuple(
+                each for each in unused if not (FAMILY[each].separates or FAMILY[each].crashes_hard)
+            )
         self._is_quiet, is_usual = False, draw("kind") % RARE_EVERY != 0
         if unused or self._owes_deaf_leader:
             self._mix(shuffle_items(unused, draw, "order"), at_ns)
@@ -181,7 +191,8 @@ class DenseInjections(Injections):
 
         Empty if the cluster is too small to keep a majority.
         """
-        nodes, allowed = self._scope.nodes, (f for f in (*SEPARATIONS, *CRASHES) if f in self._allowed)
+        nodes, allowed = self._scope.nodes, select_families(lambda family: family.keeps_away, self._allowed)
+        allowed = sorted(allowed, key=lambda name: (not FAMILY[name].separates, FAMILY[name].is_orderly))
         possible = [f for f in allowed if {*nodes} <= {*self._scope.of(f, self._part)}]
         return possible if len(nodes) >= series.STAGES_NODES_MIN else []
 
@@ -212,18 +223,18 @@ class DenseInjections(Injections):
             self._free_ns |= dict.fromkeys(locks, at_ns + busy_ns)
 
     def _draw_length(self, family: str) -> int:
-        if self._scope.periods_ns and family in (*SEPARATIONS, *CRASHES) and self._is("long", LONG_EVERY):
+        if self._scope.periods_ns and FAMILY[family].keeps_away and self._is("long", LONG_EVERY):
             notice_ns = NOTICE * self._election_ns
             return notice_ns + draw_long_time(self._scope.periods_ns, self._draw, "length", self.number)
         return self._span(LENGTH, "length")
 
     def _returns_with_old_clock(self, family: str) -> bool:
-        is_possible = family in CRASHES and "clock" in self._allowed and bool(self._scope.periods_ns)
+        is_possible = FAMILY[family].crashes and "clock" in self._allowed and bool(self._scope.periods_ns)
         return is_possible and self._is("old-clock", 2)
 
     def _inject(self, family: str, length_ns: int, *, is_first: bool) -> list[TimedFault]:
         steps = self._faults(family, length_ns, self._election_ns)
-        if steps and isinstance(fault := steps[0].fault, AtFailpoint):
+        if steps and isinstance(fault := steps[0].fault, FailpointFault):
             wait_ns = min(int(WAITS["failover"] * self._election_ns), WAIT_NS_MAX)
             fault = replace(fault, wait_ns=wait_ns, during="" if is_first else "faults")
             return [TimedFault(0, self._vary_outcome(fault)), *steps[1:]]

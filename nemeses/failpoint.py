@@ -17,8 +17,8 @@ from typing import Any
 
 from msgspec.structs import asdict, replace
 
-from sunder.nemeses.base import OfNodes, family
-from sunder.nemeses.draw import Draw, choose, log_uniform, shuffle_items
+from sunder.nemeses.base import Disruption, NodeFault, one
+from sunder.nemeses.draw import Draw, choose, log_uniform
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import Restart
 
@@ -72,10 +72,11 @@ ANY_MOMENT = "any moment"
 """As the name of a failpoint, this lets sunder choose among the MOMENTS. Unlike functions, they need no time for learning."""
 
 
-class AtFailpoint(OfNodes, frozen=True):
+class AtFailpoint(NodeFault, frozen=True):
     """A fault that begins when a thread of one node reaches a failpoint."""
 
-    family, heal = "failpoint", Restart
+    family, heal, color = "failpoint", Restart, "kill"
+    summary = "Holds a thread at a function, a file operation or a log line for 3 to 300 ms. Then usually kills its node."
 
     failpoint: str = ""
     """The name of the failpoint, in which `*` stands for any text. If it is empty, sunder learns failpoints and chooses some."""
@@ -93,10 +94,18 @@ class AtFailpoint(OfNodes, frozen=True):
     If the fault hits a node while it starts, the node uses this time for one more start.
     """
 
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        hit, end = one(nodes, draw, "point-node", number), draw("point-end", number) % 8
+        hold_ns = log_uniform(HOLD_MS_MIN, HOLD_MS_MAX, draw, "point-hold", number) * 1_000_000
+        if end < 2:
+            return HoldAtFailpoint(hit, hold_ns=hold_ns)
+        return KillAtFailpoint(hit, hold_ns=hold_ns, starting=end == 2)
+
     @property
     def ends_process(self) -> bool:
         """Whether sunder ends the process after the hold."""
-        return False
+        return Harm.DOWN in self.harm
 
     def problem(self) -> str:
         if len(self.nodes) != 1:
@@ -111,7 +120,7 @@ class HoldAtFailpoint(AtFailpoint, frozen=True, tag="hold-at-failpoint"):
     """Holds one thread at a failpoint, and then lets it go on. This widens races between threads."""
 
     effect = "held"
-    harm = Harm.SLOW
+    harm, instant = Harm.SLOW, True
 
     lasting: bool = False
     """Whether later faults are injected while the thread is held."""
@@ -123,17 +132,13 @@ class CrashAtFailpoint(AtFailpoint, frozen=True):
     starting: bool = False
     """Whether the failpoint is in the node's recovery. Then the node is first killed and started again."""
 
-    @property
-    def ends_process(self) -> bool:
-        return True
-
 
 class KillAtFailpoint(CrashAtFailpoint, frozen=True, tag="kill-at-failpoint"):
     """Holds one thread at a failpoint, and then kills the process with SIGKILL."""
 
     effect = "killed"
     harm = Harm.DOWN
-    ends_like = "kill"
+    ends_like, milder = "kill", ("kill",)
 
 
 class PowerLossAtFailpoint(CrashAtFailpoint, frozen=True, tag="power-loss-at-failpoint"):
@@ -141,7 +146,7 @@ class PowerLossAtFailpoint(CrashAtFailpoint, frozen=True, tag="power-loss-at-fai
 
     effect = "power lost"
     harm = Harm.DOWN | Harm.UNSYNCED_LOST
-    ends_like = "power"
+    ends_like, milder = "power", ("kill", "power-loss", "kill-at-failpoint")
 
 
 class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
@@ -149,7 +154,7 @@ class StopAtFailpoint(CrashAtFailpoint, frozen=True, tag="stop-at-failpoint"):
 
     effect = "stopped"
     harm = Harm.DOWN
-    ends_like = "stop"
+    ends_like, milder = "stop", ("kill", "stop")
 
     hold_ns: int = STOP_HOLD_NS
 
@@ -165,7 +170,7 @@ class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
 
     effect = "file error"
     harm = Harm.FILE_ERROR
-    ends_like = "kill"
+    ends_like, milder = "kill", ("kill",)
 
     failpoint: str = ANY_MOMENT
     skip: int = 0
@@ -190,18 +195,7 @@ class ErrorAtFailpoint(CrashAtFailpoint, frozen=True, tag="error-at-failpoint"):
         return super().problem() or ("" if self.skip >= 0 else "skip cannot be negative")
 
 
-FailpointFault = HoldAtFailpoint | KillAtFailpoint | PowerLossAtFailpoint | StopAtFailpoint | ErrorAtFailpoint
-
-
-@family("processes", color="kill")
-def failpoint(nodes: tuple[str, ...], draw: Draw, number: int) -> HoldAtFailpoint | KillAtFailpoint:
-    """Holds a thread at a function, a file operation or a log line for 3 to 300 ms. Then usually kills its node."""
-    hit = shuffle_items(nodes, draw, "point-node", number)[:1]
-    hold_ns = log_uniform(HOLD_MS_MIN, HOLD_MS_MAX, draw, "point-hold", number) * 1_000_000
-    end = draw("point-end", number) % 8
-    if end < 2:
-        return HoldAtFailpoint(hit, hold_ns=hold_ns)
-    return KillAtFailpoint(hit, hold_ns=hold_ns, starting=end == 2)
+FailpointFault = HoldAtFailpoint | CrashAtFailpoint
 
 
 def add_power_loss(fault: KillAtFailpoint, draw: Draw, number: int) -> KillAtFailpoint | PowerLossAtFailpoint:

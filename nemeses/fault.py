@@ -1,13 +1,18 @@
-"""All faults, as plain values. A world (simulator, containers or hosts) injects them."""
+"""All faults, and the lists that follow from their traits. A world (simulator, containers or hosts) injects them."""
+# Other modules import the faults from here too.
+# ruff: noqa: F401
+# pyright: reportUnusedImport=false
 
+from collections.abc import Callable, Collection
 from functools import cache
-from typing import get_args
+from importlib import import_module
+from typing import TYPE_CHECKING, Union
 
 import msgspec
 
 from sunder.history.op import SETTLE
-from sunder.nemeses import client, clock, disk, failpoint, membership, network, partition, process
-from sunder.nemeses.base import Base, Family
+from sunder.nemeses import process
+from sunder.nemeses.base import Affects, Base, Disruption, Family, Heal, OfNodes
 from sunder.nemeses.client import CutOffClients, KillClients, PauseClients, ReconnectClients, ResumeClients
 from sunder.nemeses.clock import Drift, ResetClocks, Skew, Strobe
 from sunder.nemeses.custom import Custom, EndCustom
@@ -30,7 +35,7 @@ from sunder.nemeses.failpoint import (
     StopAtFailpoint,
 )
 from sunder.nemeses.first_start import KillInFirstStart, PowerLossInFirstStart
-from sunder.nemeses.harm import Harm
+from sunder.nemeses.harm import TO_CLIENTS, Harm
 from sunder.nemeses.membership import Join, Leave, Replace, SettleRing
 from sunder.nemeses.network import Impair, ResetConnections, RestoreLinks
 from sunder.nemeses.partition import HealPartition, Partition
@@ -61,77 +66,95 @@ class Settle(Base, frozen=True, tag=SETTLE, omit_defaults=True):
     """
 
 
-Disruption = (
-    Partition
-    | Kill
-    | Stop
-    | NewAddress
-    | PowerLoss
-    | Pause
-    | Throttle
-    | Skew
-    | Drift
-    | Strobe
-    | Impair
-    | ResetConnections
-    | Wipe
-    | Rollback
-    | Rot
-    | Damage
-    | FailFsync
-    | SlowFsync
-    | FillDisk
-    | Join
-    | Leave
-    | Replace
-    | PauseClients
-    | KillClients
-    | CutOffClients
-    | HoldAtFailpoint
-    | KillAtFailpoint
-    | PowerLossAtFailpoint
-    | StopAtFailpoint
-    | ErrorAtFailpoint
-    | KillInFirstStart
-    | PowerLossInFirstStart
-    | Custom
+def tag_of(fault: Base | type[Base]) -> str:
+    """The fault's name in histories and schedules, such as `heal-partition`."""
+    return str(fault.__struct_config__.tag)
+
+
+_MODULES = "partition process clock network disk membership client failpoint first_start custom"
+"""The files that declare faults. Seeds depend on the order of the declarations."""
+
+_DECLARED = [
+    each
+    for name in _MODULES.split()
+    for each in vars(import_module(f"sunder.nemeses.{name}")).values()
+    # The tag of a base class is its own name, which has capitals.
+    if isinstance(each, type) and issubclass(each, Base) and tag_of(each).islower()
+]
+
+BUILT_IN = [each for each in dict.fromkeys(_DECLARED) if issubclass(each, Disruption) and each is not Custom]
+"""The faults that break something, in the order of their declarations."""
+
+HEALS = sorted({each.heal for each in BUILT_IN}, key=lambda heal: heal.turn)
+"""The heals of those faults. At the end of a run, they are injected in this order."""
+
+FAULTS = {tag_of(each): each for each in (*BUILT_IN, *HEALS, *_DECLARED, Quiesce, Settle)}
+"""The class of each step, by its name in histories and schedules."""
+
+if TYPE_CHECKING:
+    Action = Base
+    """Anything that the nemesis can do."""
+else:
+    Action = Union[*FAULTS.values()]  # msgspec decodes only a union of the classes
+
+INSTANT = tuple(each for each in BUILT_IN if each.instant)
+REPLACED = tuple(each for each in HEALS if each.is_single)
+STARTS = tuple(each for each in HEALS if each.starts)
+
+_AFFECTED: dict[Affects, Harm] = {
+    "links": Harm.CUT | Harm.LOSSY,
+    "clocks": Harm.CLOCK,
+    "members": Harm.MEMBERS,
+    "clients": TO_CLIENTS,
+    "processes": ~Harm(0),
+}
+
+
+def _make_family(name: str) -> Family:
+    first, *_ = faults = tuple(each for each in BUILT_IN if each.family == name)
+    return Family(
+        name,
+        first.summary,
+        next(part for part in _AFFECTED if _AFFECTED[part] & first.harm),
+        first.choose,
+        first.harm,
+        faults,
+        color=first.color or name,
+        is_orderly=first.is_orderly,
+        on_request=first.on_request,
+    )
+
+
+FAMILIES = tuple(dict.fromkeys(each.family for each in BUILT_IN))
+"""The built-in families."""
+
+FAMILY = {name: _make_family(name) for name in FAMILIES}
+"""The families by name, as `--nemesis` accepts them. Those that users define are added when their code is loaded."""
+
+FAMILY_OF = {tag: "custom" if each in (Custom, EndCustom) else each.family for tag, each in FAULTS.items()}
+"""Maps the name of each fault to its family. `custom` stands for all families that users define."""
+
+
+def select_families(fits: Callable[[Family], object], among: Collection[str] = FAMILIES) -> tuple[str, ...]:
+    """Returns those of the families that fit, in the order of their declarations. Ignores unknown names.
+
+    >>> select_families(lambda family: family.crashes, ["power", "pause", "kill", "wipe"])
+    ('kill', 'power')
+    """
+    return tuple(name for name, family in FAMILY.items() if name in among and fits(family))
+
+
+DESTRUCTIVE = select_families(lambda family: family.destructive)
+
+SUPPORT_FAMILIES = select_families(
+    lambda family: family.affects in ("links", "clocks") or issubclass(family.faults[0], process.ProcessFault)
 )
-"""All faults except heals. Each of them is healed later."""
-
-WorldHeal = (
-    HealPartition
-    | RestoreLinks
-    | Resume
-    | MendDisk
-    | Restart
-    | ResetClocks
-    | SettleRing
-    | ResumeClients
-    | ReconnectClients
-)
-Heal = WorldHeal | EndCustom
-"""The faults that end other faults. At the end of a run, they are injected in this order."""
-
-REPLACED = (HealPartition, RestoreLinks, ResetClocks, ResumeClients, ReconnectClients)
-"""The heals of faults that replace each other. For example, a new partition ends the previous one, because both are
-ended by HealPartition.
-
-ResetConnections is an exception: it breaks connections only once, and does not end earlier faults.
-"""
-
-STARTS = (Restart, MendDisk)
-"""The heals that start dead processes, and wait until they serve clients."""
-
-INSTANT = (ResetConnections, KillClients, HoldAtFailpoint, KillInFirstStart, PowerLossInFirstStart)
-"""The built-in faults that end by themselves."""
-
-Action = Disruption | Heal | Snapshot | Quiesce | Settle
-"""Anything that the nemesis can do."""
+"""The families that can also hit supporting nodes. The others need to know a node's port, files or program."""
 
 
-def is_instant(fault: Action) -> bool:
-    """Whether the fault lasts only a moment, so that it needs no heal."""
-    return isinstance(fault, INSTANT) or (isinstance(fault, Custom) and fault.instant)
+def keeps_away(fault: Action) -> bool:
+    """Whether a fault or its heal belongs to a family that makes nodes unavailable, and leaves them their data."""
+    return fault.family in FAMILY and FAMILY[fault.family].keeps_away
 
 
 def takes_nodes(fault: Action) -> bool:
@@ -163,73 +186,32 @@ class Evidence(msgspec.Struct, frozen=True):
     newer fault that replaced this fault."""
 
 
-FAMILY = {
-    family.name: family
-    for module in (partition, process, clock, network, disk, membership, client, failpoint)
-    for family in vars(module).values()
-    if isinstance(family, Family)
-}
-"""The families of faults by name, as `--nemesis` accepts them."""
-
-FAMILIES = tuple(FAMILY)
-"""The built-in families. `FAMILY` also contains the families that users define."""
-
-
-def tag_of(fault: Action | type[Action]) -> str:
-    """The fault's name in histories and schedules, such as `heal-partition`."""
-    return str(fault.__struct_config__.tag)
-
-
-FAULTS: dict[str, type[Action]] = {tag_of(each): each for each in get_args(Action)}
-"""The class of each fault, by its name in histories and schedules."""
-
-FAMILY_OF = {tag: "custom" if each in (Custom, EndCustom) else each.family for tag, each in FAULTS.items()}
-"""Maps the name of each fault to its family. `custom` stands for all families that users define."""
-
-DISRUPTIONS = {
-    family: tuple(
-        tag for tag, each in FAULTS.items() if issubclass(each, Disruption) and each.family == family
-    )
-    for family in FAMILIES
-}
-"""Maps each family to the names of its faults, without the heals."""
-
-KILLING = frozenset(each.family for each in (Kill, PowerLoss, NewAddress))
-"""The families after which a node must recover from SIGKILL with its own data."""
-
-DESTRUCTIVE = tuple(
-    family
-    for family in FAMILIES
-    if family != "membership" and any(FAULTS[tag].destructive for tag in DISRUPTIONS[family])
-)
-"""Families whose faults may destroy data that a node has acknowledged. Power loss is not one of them, because synced
-data survives it."""
-
-
 @cache
-def list_similar_families(kind: type[Action], family: str, harm: Harm) -> frozenset[str]:
+def list_similar_families(kind: type[Base], family: str, harm: Harm) -> frozenset[str]:
     """Returns the families whose declarations in `tolerance` apply to a fault that has done this harm.
 
-    For each harm that a user's fault declares, it counts as the first built-in fault in `Disruption` that has this
-    harm.
+    For each harm that a user's fault declares, it counts as the first fault in BUILT_IN that has this harm.
 
     >>> sorted(list_similar_families(Custom, "quota", Harm.DISK_FULL))
     ['disk-full', 'quota']
     """
     if kind is not Custom:
-        return frozenset({family, kind.ends_like} - {""} if Harm.DOWN in harm else {family})
-    plainest = {
-        part: each.family
-        for each in reversed(get_args(Disruption))
-        if each is not Custom
-        for part in each.harm
-    }
+        like = kind.ends_like if issubclass(kind, Disruption) and Harm.DOWN in harm else ""
+        return frozenset({family, like or family})
+    plainest = {part: each.family for each in reversed(BUILT_IN) for part in each.harm}
     return frozenset({family, *(plainest[part] for part in harm if part in plainest)})
 
 
-def make_heal(heal: type[WorldHeal], nodes: tuple[str, ...]) -> Heal:
+def find_harm(step: Action) -> Harm:
+    """Returns what a step can do to its nodes. A user's fault declares that in its class."""
+    if isinstance(step, Custom):
+        return FAMILY[step.family].harm & ~Harm.UNDECLARED if step.family in FAMILY else Harm(0)
+    return step.find_harm(msgspec.structs.asdict(step))
+
+
+def make_heal(heal: type[Heal], nodes: tuple[str, ...]) -> Heal:
     """Creates a heal for these nodes. Some heals always affect all nodes."""
-    return heal(nodes) if issubclass(heal, Resume | MendDisk | Restart) else heal()
+    return heal(*[nodes] if issubclass(heal, OfNodes) else [])
 
 
 def undo(fault: Disruption) -> Heal:
@@ -239,25 +221,17 @@ def undo(fault: Disruption) -> Heal:
     return make_heal(fault.heal, getattr(fault, "nodes", ()))
 
 
-SUPPORT_FAMILIES = ("partition", "network", "kill", "stop", "new-address", "pause", "throttle", "clock")
-"""The families that can also hit supporting nodes. The others need to know a node's port, files or program."""
-
-
 def healers(
     families: tuple[str, ...], nodes: tuple[str, ...], supporting: tuple[str, ...] = ()
 ) -> list[Heal]:
     """Returns the heals for the end of a run. Together, they undo all faults of these families."""
-    needed = {each.heal for each in get_args(Disruption) if each.family in families}
-    custom = [
-        EndCustom(nodes, each) for each in families if each not in FAMILIES and not FAMILY[each].instant
-    ]
+    needed = {each.heal for each in BUILT_IN if each.family in families}
+    ends = [EndCustom(nodes, each) for each in families if each not in FAMILIES and not FAMILY[each].instant]
     # End network faults first, because they may keep a node from starting again.
-    first = [each for each in custom if FAMILY[each.family].affects == "links"]
-    rest = [each for each in custom if each not in first]
-    of_all = {each.heal for each in get_args(Disruption) if each.family in SUPPORT_FAMILIES}
+    first = [each for each in ends if FAMILY[each.family].affects == "links"]
+    rest = [each for each in ends if each not in first]
+    of_all = {each.heal for each in BUILT_IN if each.family in SUPPORT_FAMILIES}
     own = [
-        make_heal(heal, nodes + supporting if heal in of_all else nodes)
-        for heal in get_args(WorldHeal)
-        if heal in needed
+        make_heal(heal, nodes + supporting if heal in of_all else nodes) for heal in HEALS if heal in needed
     ]
     return [*first, *own, *rest]

@@ -7,7 +7,7 @@ sunder interrupts only the node's own process. It first syncs the files that scr
 from collections.abc import Sequence
 
 from sunder.history.op import FIRST_START
-from sunder.nemeses.base import OfNodes
+from sunder.nemeses.base import NodeFault
 from sunder.nemeses.draw import Draw, between, choose
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.process import Restart
@@ -19,10 +19,10 @@ A first start performs a few to several dozen of them.
 """
 
 
-class CrashInFirstStart(OfNodes, frozen=True):
+class FirstStartFault(NodeFault, frozen=True):
     """Ends the process of a node that has never served a client, after it has changed its data directory. Starts it again at once."""
 
-    family, heal = "failpoint", Restart
+    family, heal, instant = "failpoint", Restart, True
 
     skip: int = 0
     """How many file operations to let pass. The node crashes right after the next one."""
@@ -33,7 +33,7 @@ class CrashInFirstStart(OfNodes, frozen=True):
         return "" if self.skip >= 0 else "skip cannot be negative"
 
 
-class KillInFirstStart(CrashInFirstStart, frozen=True, tag="kill-in-first-start"):
+class KillInFirstStart(FirstStartFault, frozen=True, tag="kill-in-first-start"):
     """Kills the process with SIGKILL."""
 
     effect = "killed"
@@ -41,15 +41,12 @@ class KillInFirstStart(CrashInFirstStart, frozen=True, tag="kill-in-first-start"
     ends_like = "kill"
 
 
-class PowerLossInFirstStart(CrashInFirstStart, frozen=True, tag="power-loss-in-first-start"):
+class PowerLossInFirstStart(FirstStartFault, frozen=True, tag="power-loss-in-first-start"):
     """Cuts the node's power. Some or all of its unsynced data may be lost."""
 
     effect = "power lost"
     harm = Harm.DOWN | Harm.UNSYNCED_LOST
-    ends_like = "power"
-
-
-FirstStartFault = KillInFirstStart | PowerLossInFirstStart
+    ends_like, milder = "power", ("kill-in-first-start",)
 
 
 def choose_crashes(nodes: Sequence[str], draw: Draw, *, may_lose_power: bool) -> list[FirstStartFault]:

@@ -11,12 +11,10 @@ from sunder.history.op import MAINTENANCE
 from sunder.nemeses.custom import Custom
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import Settle
-from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop
+from sunder.nemeses.fault import FAMILY, Action, Disruption, Settle, keeps_away
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
-from sunder.nemeses.target import FOLLOWER, LAST, LEADER, group_of, list_victims
-
-STOPPING = (Kill, PowerLoss, Stop, Pause)
+from sunder.nemeses.target import FOLLOWER, LAST, LEADER, group_of, list_victims, nodes_in
 
 LEAD_NS = (1_000_000, 200_000_000)
 """The limits for the time from an operation to the fault that is aimed at it."""
@@ -66,8 +64,12 @@ def add_maintenance(
     earlier_ns = window_ns[0]
     for event in planned:
         # The nodes of a step that awaits a message are not known before it.
-        stops = isinstance(event.fault, (*STOPPING, AtFailpoint)) and not event.awaits_messages
-        is_aimed = stops and not is_calm(event) and draw("aimed", event.order) % 2 == 1
+        stops = isinstance(event.fault, Disruption) and (
+            _halts(event.fault) or isinstance(event.fault, AtFailpoint)
+        )
+        is_aimed = (
+            stops and not (event.awaits_messages or is_calm(event)) and draw("aimed", event.order) % 2 == 1
+        )
         if is_aimed or event.awaits_write_ns:
             operation, step = _precede(event, operations, earlier_ns, draw, is_aimed=is_aimed)
             # The operation has waited for a write. If none came, the step must not wait as long again.
@@ -76,6 +78,11 @@ def add_maintenance(
             events.append(event)
         earlier_ns = event.time + 1
     return sorted(events, key=lambda each: (each.time, each.order))
+
+
+def _halts(step: Action) -> bool:
+    """Whether a step is a fault that keeps processes from running, or the heal of one."""
+    return keeps_away(step) and bool(FAMILY[step.family].harm & (Harm.DOWN | Harm.FROZEN))
 
 
 def _find_failover_tests(planned: Sequence[TimedFault]) -> list[tuple[int, int]]:
@@ -106,11 +113,10 @@ def _in_background(
         1
     ]:
         while later and later[0].time <= at_ns:
-            fault = later.popleft().fault
-            if isinstance(fault, STOPPING):
-                down |= {*fault.nodes}
-            elif isinstance(fault, Restart | Resume):
-                down -= {*fault.nodes}
+            if _halts(fault := later.popleft().fault):
+                down = (
+                    down | {*nodes_in(fault)} if isinstance(fault, Disruption) else down - {*nodes_in(fault)}
+                )
         if 2 * len(down) >= len(nodes):  # an administrator would first bring the nodes back
             continue
         turn, place = divmod(number, len(operations))

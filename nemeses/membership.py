@@ -1,27 +1,29 @@
 """Membership changes: nodes join the ring, leave it, or replace other nodes, while clients use the system."""
 
-from sunder.nemeses.base import Base, Family
+from sunder.nemeses.base import Disruption, Heal
 from sunder.nemeses.draw import Draw, shuffle_items
 from sunder.nemeses.harm import Harm
 
 
-class SettleRing(Base, frozen=True, tag="settle-ring"):
+class SettleRing(Heal, frozen=True, tag="settle-ring"):
     """Waits until all nodes know the same ring and every membership change has ended. In the built-in store, starts dead
     nodes first."""
 
-    family = "membership"
+    family, turn, proof = "membership", 7, "all changes of the members were completed or judged"
+    takes_time = True
 
 
-class Join(Base, frozen=True, tag="join"):
+class Join(Disruption, frozen=True, tag="join"):
     """Asks a spare node to join the ring."""
 
     family, heal, effect = "membership", SettleRing, "joins"
     harm = Harm.MEMBERS
+    summary = "Lets nodes join, leave and replace other nodes under load."
 
     node: str
 
 
-class Leave(Base, frozen=True, tag="leave"):
+class Leave(Disruption, frozen=True, tag="leave"):
     """Asks a member to leave the ring. Its process continues."""
 
     family, heal, effect = "membership", SettleRing, "leaves"
@@ -30,16 +32,19 @@ class Leave(Base, frozen=True, tag="leave"):
     node: str
 
 
-class Replace(Base, frozen=True, tag="replace"):
+class Replace(Disruption, frozen=True, tag="replace"):
     """Kills the member `dead`, and asks the system to replace it with `node`. Both may be the same node, which then
     starts with an empty disk."""
 
     family, heal, effect = "membership", SettleRing, "replaced"
     harm = Harm.MEMBERS
-    destructive = True
 
     dead: str
     node: str
+
+    @property
+    def destructive(self) -> bool:
+        return True
 
 
 RingChange = Join | Leave | Replace
@@ -86,6 +91,3 @@ def change(
             # A node that left may join again, but a node that was replaced is dead.
             outside += [leaving] if kind == "leave" else []
     return made
-
-
-MEMBERSHIP = Family("membership", "Lets nodes join, leave and replace other nodes under load.", "members")

@@ -5,25 +5,27 @@ Links delay, lose, duplicate or reorder packets, or have little bandwidth. Other
 
 from typing import Any
 
-from sunder.nemeses.base import Base, Link, family, itself
+from sunder.nemeses.base import Disruption, Heal, Link, itself
 from sunder.nemeses.draw import Draw, between, shuffle_items
 from sunder.nemeses.harm import Harm
 
 
-class RestoreLinks(Base, frozen=True, tag="restore-links"):
+class RestoreLinks(Heal, frozen=True, tag="restore-links"):
     """Ends the impairment of all links. Links that a partition has cut remain cut."""
 
-    family = "network"
+    family, turn, proof = "network", 2, "the links were as good as before"
+    lanes, is_single = ("links",), True
 
 
-class Impair(Base, frozen=True, tag="impair"):
+class Impair(Disruption, frozen=True, tag="impair"):
     """Delays, loses, duplicates or reorders packets on these links, or limits their bandwidth. Replaces any previous impairment.
 
     `kind` is only a description. A bandwidth of 0 is unlimited.
     """
 
     family, heal, effect = "network", RestoreLinks, "links impaired"
-    harm = Harm.LOSSY
+    harm, lanes = Harm.LOSSY, RestoreLinks.lanes
+    summary = "Makes links slow or lossy, limits their bandwidth, duplicates or reorders packets, and breaks connections."
 
     kind: str
     links: tuple[Link, ...]
@@ -34,6 +36,26 @@ class Impair(Base, frozen=True, tag="impair"):
     reorder_percent: float = 0.0
     bandwidth_kbit: int = 0
 
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        """One fault in six breaks connections, and all other faults impair links."""
+        where = WHERE[draw("impair-where", number) % len(WHERE)]
+        chosen = links(where, shuffle_items(nodes, draw, "impair-nodes", number))
+        if draw("impair-reset", number) % 6 == 0:
+            return ResetConnections(chosen)
+        kind = KINDS[draw("impair-kind", number) % len(KINDS)]
+        parts: tuple[str, ...] = (kind,)
+        if kind == "mixed":
+            count = between(2, 4, draw, "impair-how-many", number)
+            parts = shuffle_items(KINDS[:-1], draw, "impair-parts", number)[:count]
+        parameters: dict[str, Any] = {
+            # Use floats for percentages, as schedules do. With integers, a replay would give a different history.
+            name: (float if "percent" in name else int)(between(low, high, draw, what, number))
+            for part in parts
+            for name, (what, low, high) in PARAMETERS[part].items()
+        }
+        return Impair(kind, chosen, **parameters)
+
     def problem(self) -> str:
         shares = self.loss_percent, self.duplicate_percent, self.reorder_percent
         if not all(0 <= share <= 100 for share in shares) or self.bandwidth_kbit < 0:
@@ -43,11 +65,11 @@ class Impair(Base, frozen=True, tag="impair"):
         return itself(self.links)
 
 
-class ResetConnections(Base, frozen=True, tag="reset-connections"):
+class ResetConnections(Disruption, frozen=True, tag="reset-connections"):
     """Breaks all current connections on these links. New connections work immediately."""
 
     family, heal, effect = "network", RestoreLinks, "connections reset"
-    harm = Harm.LOSSY
+    harm, instant = Harm.LOSSY, True
 
     links: tuple[Link, ...]
 
@@ -90,27 +112,3 @@ def links(where: str, mixed: tuple[str, ...]) -> tuple[Link, ...]:
         "all": [(a, b) for a in mixed for b in mixed if a != b],
     }
     return tuple(sorted(chosen[where]))
-
-
-@family("links")
-def network(nodes: tuple[str, ...], draw: Draw, number: int) -> Impair | ResetConnections:
-    """Makes links slow or lossy, limits their bandwidth, duplicates or reorders packets, and breaks connections.
-
-    One fault in six breaks connections, and all other faults impair links.
-    """
-    where = WHERE[draw("impair-where", number) % len(WHERE)]
-    chosen = links(where, shuffle_items(nodes, draw, "impair-nodes", number))
-    if draw("impair-reset", number) % 6 == 0:
-        return ResetConnections(chosen)
-    kind = KINDS[draw("impair-kind", number) % len(KINDS)]
-    parts: tuple[str, ...] = (kind,)
-    if kind == "mixed":
-        count = between(2, 4, draw, "impair-how-many", number)
-        parts = shuffle_items(KINDS[:-1], draw, "impair-parts", number)[:count]
-    parameters: dict[str, Any] = {
-        # Use floats for percentages, as schedules do. With integers, a replay would give a different history.
-        name: (float if "percent" in name else int)(between(low, high, draw, what, number))
-        for part in parts
-        for name, (what, low, high) in PARAMETERS[part].items()
-    }
-    return Impair(kind, chosen, **parameters)

@@ -3,20 +3,21 @@
 from collections.abc import Iterable
 from typing import Literal
 
-from sunder.nemeses.base import Base, Link, family, itself
+from sunder.nemeses.base import Disruption, Heal, Link, itself
 from sunder.nemeses.draw import Draw, shuffle_items
 from sunder.nemeses.harm import Harm
 
 Mode = Literal["drop", "reject", "hold"]
 
 
-class HealPartition(Base, frozen=True, tag="heal-partition"):
+class HealPartition(Heal, frozen=True, tag="heal-partition"):
     """Removes the partition."""
 
-    family = "partition"
+    family, turn, proof = "partition", 1, "all links carried packets again"
+    lanes, is_single = ("links",), True
 
 
-class Partition(Base, frozen=True, tag="partition"):
+class Partition(Disruption, frozen=True, tag="partition"):
     """Blocks these links between nodes, and unblocks all other links. Clients still reach every node.
 
     `shape` is only a description, such as `halves` or `one-way`. The mode `drop` discards packets silently, and
@@ -25,11 +26,19 @@ class Partition(Base, frozen=True, tag="partition"):
     """
 
     family, heal, effect = "partition", HealPartition, "cut off"
-    harm = Harm.CUT
+    harm, lanes = Harm.CUT, HealPartition.lanes
+    summary = "Blocks traffic between nodes: halves, one isolated node, overlapping majorities, a bridge, or one direction only."
 
     shape: str
     blocked: tuple[Link, ...]
     mode: Mode = "drop"
+
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        shapes = tuple(SHAPES) if len(nodes) > 3 else ("halves", "isolate", "one-way")
+        shape = shapes[draw("shape", number) % len(shapes)]
+        mixed = shuffle_items(nodes, draw, "sides", number)
+        return cls(shape, block_links(shape, mixed), "reject" if draw("mode", number) % 4 == 0 else "drop")
 
     def problem(self) -> str:
         return itself(self.blocked) if self.blocked else "it cuts no link: name nodes on both sides"
@@ -125,13 +134,3 @@ def block_links(shape: str, nodes: tuple[str, ...], first: tuple[str, ...] = ())
     else:
         links = SHAPES[shape]((*first, *rest))
     return tuple(sorted(links))
-
-
-@family("links")
-def partition(nodes: tuple[str, ...], draw: Draw, number: int) -> Partition:
-    """Blocks traffic between nodes: halves, one isolated node, overlapping majorities, a bridge, or one direction only."""
-    shapes = tuple(SHAPES) if len(nodes) > 3 else ("halves", "isolate", "one-way")
-    shape = shapes[draw("shape", number) % len(shapes)]
-    mixed = shuffle_items(nodes, draw, "sides", number)
-    mode = "reject" if draw("mode", number) % 4 == 0 else "drop"
-    return Partition(shape, block_links(shape, mixed), mode)

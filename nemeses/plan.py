@@ -22,15 +22,12 @@ from sunder.nemeses.fault import (
     Leave,
     MendDisk,
     Partition,
-    Pause,
-    PowerLoss,
     Quiesce,
     Replace,
     Restart,
     Rollback,
     Settle,
     SettleRing,
-    Stop,
     tag_of,
     undo,
 )
@@ -167,9 +164,6 @@ def divide_into_rounds(planned: list[TimedFault], count: int, time_ns: int) -> l
     return sorted([*planned, *ends], key=lambda e: (e.time, e.order))
 
 
-CRASHES: dict[str, series.Crash] = {"kill": Kill, "power": PowerLoss, "stop": Stop}
-"""The families that end processes, each with its fault."""
-
 SERVED_SHARE, REST_SHARE = 0.1, 0.05
 """Two times, as shares of the interval between bursts.
 
@@ -281,7 +275,7 @@ class Injections:
         number = self.number
         self._uses[name] += 1
         hold_ns = between(interval_ns // 5, interval_ns, draw, "hold", number)
-        if self.in_rounds and name in (*CRASHES, "failpoint"):
+        if self.in_rounds and (FAMILY[name].crashes or name == "failpoint"):
             hold_ns = log_uniform(interval_ns // 32, interval_ns, draw, "hold", number)
         faults = self._stages(name, hold_ns, interval_ns) or self._faults(name, hold_ns, interval_ns)
         if not faults:
@@ -311,7 +305,7 @@ class Injections:
         return locks | {"membership"} if name == BACKUP else locks
 
     def _can_stagger(self, name: str) -> bool:
-        return self.in_rounds and name in CRASHES
+        return self.in_rounds and FAMILY[name].crashes
 
     def _stages(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Turns one crash in four into a crash in stages (`series.crash_in_stages`).
@@ -322,8 +316,8 @@ class Injections:
         if not self._can_stagger(name) or len(nodes) < series.STAGES_NODES_MIN or draw("stages", number) % 4:
             return []
         lag_ns = between(interval_ns // 5, interval_ns, draw, "stages-lag", number)
-        first = Pause if "pause" in self._allowed and draw("stages-pause", number) % 2 else CRASHES[name]
-        return series.crash_in_stages(first, CRASHES[name], nodes, (lag_ns, hold_ns), draw, number)
+        first = "pause" if "pause" in self._allowed and draw("stages-pause", number) % 2 else name
+        return series.crash_in_stages(FAMILY[first], FAMILY[name], nodes, (lag_ns, hold_ns), draw, number)
 
     def _faults(self, name: str, hold_ns: int, interval_ns: int) -> list[TimedFault]:
         """Returns random faults for one injection, in the order of their times."""
@@ -338,9 +332,7 @@ class Injections:
         if name == "client":
             disruption: Disruption = client.random_fault(nodes, scope.clients, draw, number)
         else:
-            choose = FAMILY[name].choose
-            assert choose is not None, name
-            disruption = choose(nodes, draw, number)
+            disruption = FAMILY[name].choose(nodes, draw, number)
         if isinstance(disruption, KillAtFailpoint) and "power" in self._allowed:
             disruption = add_power_loss(disruption, draw, number)
         if self.in_rounds and name == "partition" and scope.keys and draw("primaries", number) % 8 == 0:

@@ -1,14 +1,19 @@
 """Process faults: kill, stop, pause and power loss."""
 
-from sunder.nemeses.base import OfNodes, family
-from sunder.nemeses.draw import Draw, between, shuffle_items
+from typing import ClassVar
+
+from sunder.nemeses.base import Disruption, Heal, NodeFault, OfNodes, some
+from sunder.nemeses.draw import Draw, between
 from sunder.nemeses.harm import Harm
 
 
-class Restart(OfNodes, frozen=True, omit_defaults=True, tag="restart"):
+class Restart(OfNodes, Heal, frozen=True, omit_defaults=True, tag="restart"):
     """Starts the nodes that are not running. If `upgraded` is true, they start with another version of the database."""
 
-    family = "kill"
+    family, turn, proof = "kill", 5, "the nodes were started again"
+    starts = takes_time = True
+    # A container's network starts and ends with its process, and all active faults are applied again to a new process.
+    lanes = "processes", "links", "clocks"
 
     upgraded: bool = False
     version: str = ""
@@ -17,110 +22,90 @@ class Restart(OfNodes, frozen=True, omit_defaults=True, tag="restart"):
     """Whether the nodes return with new IP addresses, to which their names resolve."""
 
 
-class Resume(OfNodes, frozen=True, tag="resume"):
+class Resume(OfNodes, Heal, frozen=True, tag="resume"):
     """Continues paused processes with SIGCONT."""
 
-    family = "pause"
+    family, turn, proof = "pause", 3, "no node was paused any more"
+    lanes = "processes", "clocks"  # a paused process cannot report its clock
 
 
-class Kill(OfNodes, frozen=True, tag="kill"):
+class Crash(NodeFault, frozen=True):
+    """Ends the process with a signal. Every world can inject such a fault. A random one may hit all nodes."""
+
+    heal, harm, lanes, color = Restart, Harm.DOWN, Restart.lanes, "kill"
+    ends_like, milder = "kill", ("kill",)
+    signal: ClassVar[str]
+    """The name of the signal, without `SIG`."""
+
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        return cls(some(nodes, draw, cls.family, number, all_too=True))
+
+
+class Kill(Crash, frozen=True, tag="kill"):
     """Kills the process with SIGKILL. Data that it wrote but did not sync survives in the page cache."""
 
-    family, heal, effect = "kill", Restart, "killed"
-    harm = Harm.DOWN
+    family, effect, signal, milder = "kill", "killed", "KILL", ()
+    summary = (
+        "Kills one, some or all nodes with SIGKILL and restarts them later. Data in the page cache survives."
+    )
 
 
-class Stop(OfNodes, frozen=True, tag="stop"):
+class Stop(Crash, frozen=True, tag="stop"):
     """Sends SIGTERM, which asks the process to exit. Operators do the same before an upgrade."""
 
-    family, heal, effect = "stop", Restart, "stopped"
-    harm = Harm.DOWN
+    family, effect, signal = "stop", "stopped", "TERM"
+    ends_like, is_orderly = "", True
+    summary = (
+        "Stops nodes with SIGTERM and restarts them later. Sometimes restarts all nodes, one after another."
+    )
 
 
-class NewAddress(OfNodes, frozen=True, tag="new-address"):
-    """Kills the process, and gives its node a new IP address, as a replaced pod gets one. The name and the data stay."""
-
-    family, heal, effect = "new-address", Restart, "killed, new address"
-    harm = Harm.DOWN
-    ends_like = "kill"
-
-
-class PowerLoss(OfNodes, frozen=True, tag="power-loss"):
-    """Kills the process. Some or all of its unsynced data may be lost."""
-
-    family, heal, effect = "power", Restart, "power lost"
-    harm = Harm.DOWN | Harm.UNSYNCED_LOST
-
-
-class Pause(OfNodes, frozen=True, tag="pause"):
+class Pause(NodeFault, frozen=True, tag="pause"):
     """Suspends the process with SIGSTOP. Its connections stay open."""
 
     family, heal, effect = "pause", Resume, "paused"
-    harm = Harm.FROZEN
+    harm, lanes = Harm.FROZEN, Resume.lanes
+    summary = "Freezes one or several processes for a while. Their connections stay open."
 
 
-class Throttle(OfNodes, frozen=True, tag="throttle"):
+class PowerLoss(NodeFault, frozen=True, tag="power-loss"):
+    """Kills the process. Some or all of its unsynced data may be lost."""
+
+    family, heal, effect = "power", Restart, "power lost"
+    harm, milder = Harm.DOWN | Harm.UNSYNCED_LOST, ("kill",)
+    summary = "Cuts the power of nodes, which fall silent and lose some or all of their unsynced data."
+
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        """In half of the cases, cuts the power of all nodes, so that only synced data is certain to survive."""
+        return cls(nodes) if draw("power-all", number) % 2 else super().choose(nodes, draw, number)
+
+
+class NewAddress(Crash, frozen=True, tag="new-address"):
+    """Kills the process, and gives its node a new IP address, as a replaced pod gets one. The name and the data stay."""
+
+    family, effect, signal = "new-address", "killed, new address", "KILL"
+    on_request = True  # many databases need fixed addresses by design
+    summary = "Kills one, some or all nodes, and restarts them later with new IP addresses. Their names stay."
+
+
+class Throttle(NodeFault, frozen=True, tag="throttle"):
     """Lets the process run for only `percent` % of the time, in many short intervals, as on an overloaded machine."""
 
     family, heal, effect = "throttle", Resume, "throttled"
-    harm = Harm.SLOW
+    harm, lanes, color = Harm.SLOW, Resume.lanes, "pause"
+    summary = "Lets nodes run for only 5 to 50 % of the time, as on an overloaded machine."
 
     percent: int
+
+    @classmethod
+    def choose(cls, nodes: tuple[str, ...], draw: Draw, number: int) -> Disruption:
+        return cls(some(nodes, draw, "throttle", number), between(5, 50, draw, "throttle-percent", number))
 
     def problem(self) -> str:
         return "" if 1 <= self.percent <= 90 else "percent must be between 1 and 90"
 
 
-ProcessFault = Kill | Stop | Restart | Pause | Resume | Throttle
-"""The faults that send signals to a process, or start it."""
-
-
-def some(
-    nodes: tuple[str, ...], draw: Draw, what: str, number: int, *, all_too: bool = False
-) -> tuple[str, ...]:
-    """In half of the cases, chooses one random node. Otherwise, chooses a random minority or, if `all_too` is true,
-    sometimes all nodes."""
-    choice = draw(what + "-count", number) % 8
-    minority = max(1, (len(nodes) - 1) // 2)
-    count = 1 if choice < 4 else minority if choice < 7 or not all_too else len(nodes)
-    return tuple(sorted(shuffle_items(nodes, draw, what + "-nodes", number)[:count]))
-
-
-@family("processes")
-def kill(nodes: tuple[str, ...], draw: Draw, number: int) -> Kill:
-    """Kills one, some or all nodes with SIGKILL and restarts them later. Data in the page cache survives."""
-    return Kill(some(nodes, draw, "kill", number, all_too=True))
-
-
-@family("processes", color="kill")
-def stop(nodes: tuple[str, ...], draw: Draw, number: int) -> Stop:
-    """Stops nodes with SIGTERM and restarts them later. Sometimes restarts all nodes, one after another."""
-    return Stop(some(nodes, draw, "stop", number, all_too=True))
-
-
-@family("processes")
-def pause(nodes: tuple[str, ...], draw: Draw, number: int) -> Pause:
-    """Freezes one or several processes for a while. Their connections stay open."""
-    return Pause(some(nodes, draw, "pause", number))
-
-
-@family("processes")
-def power(nodes: tuple[str, ...], draw: Draw, number: int) -> PowerLoss:
-    """Cuts the power of nodes, which then lose some or all of their unsynced data.
-
-    In half of the cases, cuts the power of all nodes, so that only synced data is certain to survive.
-    """
-    return PowerLoss(nodes if draw("power-all", number) % 2 else some(nodes, draw, "power", number))
-
-
-@family("processes", color="kill")
-def new_address(nodes: tuple[str, ...], draw: Draw, number: int) -> NewAddress:
-    """Kills one, some or all nodes, and restarts them later with new IP addresses. Their names stay."""
-    return NewAddress(some(nodes, draw, "new-address", number, all_too=True))
-
-
-@family("processes", color="pause")
-def throttle(nodes: tuple[str, ...], draw: Draw, number: int) -> Throttle:
-    """Lets nodes run for only a part of the time, as on an overloaded machine."""
-    percent = between(5, 50, draw, "throttle-percent", number)
-    return Throttle(some(nodes, draw, "throttle", number), percent)
+ProcessFault = Crash | Restart | Pause | Resume | Throttle
+"""The steps that worlds carry out with signals, or by starting a process."""

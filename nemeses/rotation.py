@@ -28,22 +28,11 @@ from sunder.nemeses.failpoint import (
     StopAtFailpoint,
     vary_error,
 )
-from sunder.nemeses.fault import Action, Disruption, Kill, Partition, Pause, undo
+from sunder.nemeses.fault import FAMILY, Action, Disruption, Partition, undo
 from sunder.nemeses.partition import block_links, deafen
-from sunder.nemeses.plan import CRASHES, Scope
+from sunder.nemeses.plan import Scope
 from sunder.nemeses.schedule import TimedFault
-from sunder.nemeses.target import (
-    FOLLOWER,
-    LEADER,
-    MINORITY_WITH_LEADER,
-    RECEIVER,
-    SENDER,
-)
-
-SEPARATIONS = ("partition", "pause")
-"""The families that let a node fall behind, while it keeps its memory and its clients."""
-
-HARD_CRASHES = ("kill", "power")
+from sunder.nemeses.target import FOLLOWER, LEADER, MINORITY_WITH_LEADER, RECEIVER, SENDER
 
 TURNS = (6, 14)
 """The limits for the number of turns."""
@@ -129,7 +118,8 @@ class Rotation:
                 self._gap = CATCH_UP
             self._add(away := self._take_away((SENDER,)), awaits_messages=count)
             # A power loss would wait for a write, and miss the message.
-            crash = Kill((RECEIVER,)) if "kill" in self.families and self._is("crash", 2) else None
+            prompt = [each for each in self._crashes if FAMILY[each].is_prompt]
+            crash = self._hit(prompt, (RECEIVER,)) if prompt and self._is("crash", 2) else None
             if crash:
                 self._add(crash)
             self._end_turn(earlier, away, crash)
@@ -176,12 +166,11 @@ class Rotation:
         After the first turn begins, it prefers a partition or a pause to a crash, so that the nodes keep acting in
         their old roles.
         """
-        alive = [each for each in self.families if each in SEPARATIONS]
-        # These two wait before they take effect.
-        quick = [each for each in self.families if each not in ("power", "stop")]
+        alive = [each for each in self.families if FAMILY[each].separates]
+        quick = [each for each in self.families if FAMILY[each].is_prompt]
         families = alive if alive and self._turn else quick or self.families
         if (family := choose(families, self.draw, "family", self._turn)) != "partition":
-            return CRASHES.get(family, Pause)(nodes)
+            return FAMILY[family].hit(nodes, self.draw, self._turn)
         everyone = self.scope.of(family, 0)
         # The messages of these nodes still arrive, but they get the answers only after the others have moved on. This
         # finds the planted bug `late-answer-confirms`.
@@ -198,7 +187,7 @@ class Rotation:
         if not self.has_failpoints or self._is("any-time", 6):
             if activity == "failover":
                 self._gap = between(0, wait_ns, self.draw, "gap", self._turn) / self.election_ns
-            return CRASHES[choose(self._crashes, self.draw, "crash-family", self._turn)](pivot)
+            return self._hit(self._crashes, pivot)
         if activity == "writes" and self.scope.can_fail_calls and self._is("error", 3):
             after_ns = min(int(ARRIVAL * self.election_ns), HOLD_NS_MAX)
             error = ErrorAtFailpoint(pivot, ANY_MOMENT, after_ns, wait_ns, activity, kills=True)
@@ -212,13 +201,18 @@ class Rotation:
         )
         return kind(pivot, ANY_MOMENT, 0, wait_ns, activity)
 
+    def _hit(self, crashes: Sequence[str], nodes: Nodes) -> Disruption:
+        return FAMILY[choose(crashes, self.draw, "crash-family", self._turn)].hit(
+            nodes, self.draw, self._turn
+        )
+
     @property
     def _crashes(self) -> list[str]:
         """The families that can crash the pivot.
 
-        `stop` is not one: it loses nothing, and may wait long for unavailable nodes.
+        An orderly stop is not one: it loses nothing, and may wait long for unavailable nodes.
         """
-        return [each for each in self.families if each in HARD_CRASHES]
+        return [each for each in self.families if FAMILY[each].crashes_hard]
 
     def _pick_node(self, is_leader: bool) -> Nodes:
         """Returns the leader or a follower, or the next node in turn if the database has no leader.

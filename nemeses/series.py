@@ -2,9 +2,10 @@
 
 from collections.abc import Sequence
 
+from sunder.nemeses.base import Family, some
 from sunder.nemeses.draw import Draw, between, log_uniform, shuffle_items
-from sunder.nemeses.fault import Action
-from sunder.nemeses.process import Kill, Pause, PowerLoss, Restart, Resume, Stop, some
+from sunder.nemeses.fault import Action, undo
+from sunder.nemeses.process import Kill, Restart, Stop
 from sunder.nemeses.schedule import TimedFault
 
 LOOP = (2, 4)
@@ -14,8 +15,6 @@ STAGES_NODES_MIN = 3
 
 DELAYS_NS = 50_000_000, 3_000_000_000
 """The limits for the time between the restarts of two nodes."""
-
-Crash = type[Kill] | type[PowerLoss] | type[Stop]
 
 
 def rolling_restart(
@@ -43,8 +42,8 @@ def rolling_restart(
 
 
 def crash_in_stages(
-    first: Crash | type[Pause],
-    crash: Crash,
+    first: Family,
+    crash: Family,
     nodes: tuple[str, ...],
     times_ns: tuple[int, int],
     draw: Draw,
@@ -58,10 +57,11 @@ def crash_in_stages(
     others, (lag_ns, down_ns) = tuple(sorted(rest)), times_ns
     back_ns = lag_ns + down_ns
     delay_ns = log_uniform(*DELAYS_NS, draw, "stages-delay", number)
+    away = first.hit((behind,), draw, number)
     return [
-        TimedFault(0, first((behind,))),
-        TimedFault(lag_ns, crash(others)),
-        TimedFault(back_ns, Resume((behind,)) if first is Pause else Restart((behind,))),
+        TimedFault(0, away),
+        TimedFault(lag_ns, crash.hit(others, draw, number)),
+        TimedFault(back_ns, undo(away)),
         *restart_in_turn(others, back_ns + delay_ns, draw, number),
     ]
 

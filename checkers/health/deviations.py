@@ -15,7 +15,7 @@ from sunder.checkers.health.logs import last_fault
 from sunder.checkers.verdict import Anomaly
 from sunder.history.alarms import DEVIATION, Deviation
 from sunder.history.history import NEVER, History
-from sunder.nemeses.fault import KILLING
+from sunder.nemeses.fault import select_families
 from sunder.nemeses.process import Stop
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.observations import list_exits
@@ -44,10 +44,11 @@ class Doubt(NamedTuple):
 
 
 def list_doubts(history: History) -> Iterator[Doubt]:
+    has_hard_crashes = select_families(lambda family: family.crashes_hard, history.header.families)
     for probe in history.select_observations(DEVIATION):
         with suppress(msgspec.ValidationError):  # a malformed deviation explains nothing
             deviation = msgspec.convert(probe.value, Deviation)
-            if deviation.has_killed and KILLING.intersection(history.header.families):
+            if deviation.has_killed and has_hard_crashes:
                 yield Doubt(deviation, NEVER, frozenset())
                 continue
             end_ns = timeline_of(history).find_return_ns(deviation.node, probe.end_ns)

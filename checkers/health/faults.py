@@ -31,10 +31,8 @@ from sunder.nemeses.fault import (
     EndCustom,
     HealPartition,
     Restart,
-    RestoreLinks,
     SettleRing,
     spares_processes,
-    tag_of,
 )
 from sunder.nemeses.harm import Harm
 from sunder.timeline.episodes import Episode, Span, timeline_of
@@ -66,10 +64,6 @@ UNSEEN = "its probes showed no effect"
 ONLY_KILLED = "the nodes died, but their files lost nothing, as after a kill"
 NO_PACKETS = "it hit no packet of the database"
 BYPASSED = f"{NO_PACKETS}, so these nodes talk by another path, such as a proxy, or not at all"
-
-
-ON_LINKS = (HealPartition, RestoreLinks)
-"""The heals of faults on network links. Their evidence counts the packets that the fault hit."""
 
 
 QUIET_NS = 2_000_000_000
@@ -363,7 +357,7 @@ def _packets(history: History, fault: Operation) -> int | None:
 
     Simulated nodes have no other paths, so their packets need no proof.
     """
-    if history.header.simulated or getattr(FAULTS.get(fault.f), "heal", None) not in ON_LINKS:
+    if history.header.simulated or not FAULTS.get(fault.f, Custom).harm & (Harm.CUT | Harm.LOSSY):
         return None
     end = _find_first_ending(history, fault)
     return evidence(end).get("fired") if end else None
@@ -531,11 +525,11 @@ def _prove_heals(history: History, family: str) -> Proof:
     for episode in last.values():
         if problem := _explain_unhealed(history, episode):
             return mark_unmet(name, problem)
-    kinds = [*dict.fromkeys(SHOWN[tag_of(heal)] for heal, _ in last if heal)]
+    kinds = [*dict.fromkeys(heal.proof for heal, _ in last if heal)]
     scope = _cover(history, family, heals=True)
     if not scope.count:  # it takes the whole history to show that no heal is missing
         scope = Scope.of_run(history, len(history), "events")
-    if kinds == [SHOWN["end-custom"]] and not any(map(seen_before, heals_of(history, family))):
+    if kinds == [EndCustom.proof] and not any(map(seen_before, heals_of(history, family))):
         return mark_met(
             name,
             "`heal` ran without an error; no `observe` shows its effect",
@@ -569,21 +563,6 @@ def find_unhealed_families(history: History) -> list[str]:
 def heals_of(history: History, family: str) -> list[Operation]:
     """Returns the attempts to end a fault that the user has defined."""
     return [op for op in history.nemesis if op.f == "end-custom" and family_of(op) == family]
-
-
-SHOWN = {
-    "heal-partition": "all links carried packets again",
-    "restore-links": "the links were as good as before",
-    "restart": "the nodes were started again",
-    "resume": "no node was paused any more",
-    "reset-clocks": "all clocks were right again",
-    "mend-disk": "the disks were mended, and the nodes were started again",
-    "settle-ring": "all changes of the members were completed or judged",
-    "resume-clients": "no client was paused any more",
-    "reconnect-clients": "clients reached the nodes again",
-    "end-custom": "`observe` showed the end of the fault",
-}
-"""Maps each kind of heal to the text of its proof."""
 
 
 def _summary(seen: dict[str, Any]) -> str:

@@ -23,7 +23,7 @@ from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.harness.judging.failure import Failure
 from sunder.harness.reproduce.confidence import Rate
 from sunder.machine.draws import Draws
-from sunder.nemeses.rotation import SEPARATIONS
+from sunder.nemeses.dense import SEPARATIONS
 
 _WORKAROUNDS = ((each.trait, each.workaround) for each in HARDSHIPS.values() if each.workaround)
 MILD = dict(sorted(_WORKAROUNDS, key=lambda pair: pair[1].rank))

@@ -34,7 +34,6 @@ from sunder.nemeses.fault import (
     Quiesce,
     Replace,
     Restart,
-    is_instant,
     undo,
 )
 from sunder.nemeses.first_start import FirstStartFault
@@ -299,7 +298,7 @@ def _without_early_heals(events: list[TimedFault]) -> list[TimedFault]:
             if by_duration and newest.get(type(fault), disruption) != disruption:
                 continue
             newest.pop(type(fault), None)
-        elif isinstance(fault, Disruption) and not is_instant(fault):
+        elif isinstance(fault, Disruption) and not fault.instant:
             newest[fault.heal] = event.order
         kept.append(event)
     return kept
@@ -400,7 +399,7 @@ def _ends(planned: list[TimedFault]) -> dict[int, int]:
         elif isinstance(event.fault, Disruption) and not isinstance(event.fault, FirstStartFault):
             heal = undo(event.fault)
             if isinstance(heal, REPLACED) and any(heal == other for _, other in unhealed):
-                if is_instant(event.fault):
+                if event.fault.instant:
                     continue  # an instant fault does not replace the earlier one, which stays active
                 unhealed = [(j, other) for j, other in unhealed if other != heal]
             unhealed.append((i, heal))

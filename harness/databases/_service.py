@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import sunder
+from sunder import nemeses
 
 ADDRESS = "127.0.0.1:18080"
 """Where the emulator listens on the first node."""
@@ -16,6 +17,8 @@ MaxClients 1000
 LogLevel Warning
 """
 
+FAMILIES = [getattr(nemeses, name) for name in nemeses.__all__]
+ON_MACHINES = [each.name for each in FAMILIES if each.affects in ("processes", "clocks")]
 OWN_NODES = "faults can affect only the network path to a cloud service, not its machines"
 
 
@@ -29,23 +32,7 @@ class Service(sunder.Database):
 
     packages = ("tinyproxy-bin",)
     port = 8888
-    tolerance = sunder.Tolerance(
-        excluded_faults=dict.fromkeys(
-            (
-                "kill",
-                "stop",
-                "new-address",
-                "pause",
-                "throttle",
-                "clock",
-                "power",
-                "disk-full",
-                "slow-disk",
-                "failpoint",
-            ),
-            OWN_NODES,
-        ),
-    )
+    tolerance = sunder.Tolerance(excluded_faults=dict.fromkeys(ON_MACHINES, OWN_NODES))
     emulator = ""
     """The command that starts the emulator in FOLDER."""
     install = ""

@@ -17,6 +17,7 @@ from sunder.harness.core.spec.transport import build_request, send_request, spli
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.world import Simulated
 from sunder.history.errors import ErrorClass
+from sunder.nemeses.fault import MendDisk, select_families
 from sunder.store.runtime import Runtime
 from sunder.store.txdb.node import Node as TxdbNode
 from sunder.store.txdb.transaction import Isolation
@@ -181,7 +182,7 @@ class Txdb(Database, Simulated):
         excluded_faults={
             "membership": "its members are fixed during a run",
             **dict.fromkeys(
-                ("wipe", "rollback", "rot", "fsync", "disk-full", "slow-disk"),
+                select_families(lambda family: family.destructive or family.heal is MendDisk),
                 "like Raft, it needs disks that keep all synced data",
             ),
         }

@@ -9,6 +9,7 @@ from sunder.harness.explain.case import QUOTE_MAX, Case, Finding
 from sunder.harness.explain.conversations import REACTION_NS, SAMPLE_MAX, name_file
 from sunder.history.history import NEVER
 from sunder.history.plural import count
+from sunder.nemeses.harm import TO_FILES, Harm
 
 START_NS = 10_000_000_000
 """A process that has not answered a client yet counts as starting for this long."""
@@ -94,7 +95,7 @@ def describe_start(case: Case, start: int, at: int) -> Finding:
     if not exits:
         return Finding(clues=[f"{started}."], events=[start])
     down_ns = events[exits[-1]].at_ns, events[start].at_ns
-    faults = [each for each in case.list_faults(*down_ns, node) if each.family in ("kill", "power", "disk")]
+    faults = [each for each in case.list_faults(*down_ns, node) if each.harm & (Harm.DOWN | TO_FILES)]
     after = join_items([f"{each.label} at {clock(each.start_ns)}" for each in faults], FILES_MAX)
     clues = [f"{started}, after {after}." if faults else f"{started}."]
     opened = {events[each].target: each for each in own if each > start and events[each].kind == "open"}

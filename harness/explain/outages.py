@@ -19,6 +19,7 @@ from sunder.history.errors import generalize
 from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS
 from sunder.history.plural import count
+from sunder.nemeses.harm import Harm
 
 SILENCE_NS, UNANSWERED_MIN = 1_000_000_000, 2
 """A node is silent if it sends nothing for SILENCE_NS, although at least UNANSWERED_MIN messages reach it."""
@@ -115,8 +116,8 @@ def _find_silence(case: Case, node: str, start_ns: int, end_ns: int, *, to_clien
     traffic, events = case.traffic, case.events
     if to_clients and case.list_faults(start_ns, end_ns, node):
         return None
-    faults = (each for each in case.list_faults(start_ns, end_ns, node) if each.fault != "error-at-failpoint")
-    stops = [each for each in faults if each.family in ("kill", "power", "pause")]
+    faults = (each for each in case.list_faults(start_ns, end_ns, node) if Harm.FILE_ERROR not in each.harm)
+    stops = [each for each in faults if each.harm & (Harm.DOWN | Harm.FROZEN | Harm.SLOW)]
     free_ns = max((each.find_end_ns(node) or NEVER for each in stops), default=-NEVER)
     last, unanswered = None, list[int]()
     for at in reversed(traffic.between(free_ns, end_ns)):

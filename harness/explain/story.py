@@ -22,11 +22,11 @@ from sunder.history.history import NEVER
 from sunder.history.op import NEMESIS, PROBE
 from sunder.history.plural import count
 from sunder.history.values import as_mapping
+from sunder.nemeses.harm import Harm
 
 LATE_NS = 20_000_000
 """A message that takes longer than this is shown at the time of its arrival, instead of the time at which it was sent."""
 RECENT_NS = 1_000_000_000
-STOPS = ("kill", "power")
 WITNESS_MAX, FAULTS_MAX, LEADERS_MAX, LINES_MAX, RARE_MAX, HELD_MAX = 6, 4, 3, 4, 3, 4
 TEXT_MAX, SECTOR_BYTES, EARLIER_EVENTS_MAX, EARLIER_PAGES_MAX = 400, 512, 2_000, 30
 
@@ -194,7 +194,7 @@ class Story:
         for node in self._traffic.nodes:
             first = min((at for at in shown if node in (events[at].node, events[at].target)), default=end)
             start = find_start(self._case, node, end)
-            is_shown = any(node in each.effects and each.family in STOPS for each in self._faults)
+            is_shown = any(node in each.effects and Harm.DOWN in each.harm for each in self._faults)
             if start is not None and first < start and not is_shown:
                 yield start
 

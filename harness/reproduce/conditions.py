@@ -13,27 +13,23 @@ from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import DISRUPTIONS, FAULTS, Action, Custom, Disruption, tag_of
+from sunder.nemeses.fault import BUILT_IN, Action, Custom, Disruption, tag_of
 from sunder.nemeses.first_start import FirstStartFault
 from sunder.nemeses.harm import TO_CLIENTS, Harm, read_harm
 from sunder.nemeses.schedule import Schedule
 
-_KILLS = ("kill-at-failpoint", "power-loss", "wipe", "rollback", "new-address", "stop")
-
-MILDER = {
-    "power-loss-at-failpoint": ("kill", "power-loss", "kill-at-failpoint"),
-    "stop-at-failpoint": ("kill", "stop"),
-    "error-at-failpoint": ("kill",),
-    "power-loss-in-first-start": ("kill-in-first-start",),
-    **dict.fromkeys(_KILLS, ("kill",)),
-}
+MILDER = {tag_of(each): each.milder for each in BUILT_IN if each.milder}
 """Maps a fault to the milder faults whose effects it includes. For example, a bug that needs a kill also
 shows after a power loss."""
 
 OUTAGE = Harm.DOWN | Harm.FROZEN | Harm.SLOW | Harm.CUT | Harm.LOSSY | TO_CLIENTS
 """The harms that make a process slow or absent for a while. One bug often shows with any of them, so they are one effect."""
 
-_RUN_OWN_CODE = ("stop", "new-address", "kill-in-first-start", "power-loss-in-first-start")
+_RUN_OWN_CODE = {
+    tag_of(each)
+    for place, each in enumerate(BUILT_IN)
+    if Harm.DOWN in each.harm and any(plainer.harm == each.harm for plainer in BUILT_IN[:place])
+}
 """These faults have the harm of a kill or a power loss, but reach code of the database that no other fault reaches."""
 
 Effect = Harm | str
@@ -94,8 +90,9 @@ class Conditions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         if (plain := name.removesuffix("-at-failpoint")) in _RUN_OWN_CODE:
             return [plain]
         harm = read_harm(self.declared.get(name, ()))
-        for tag in (name,) if name in (*MILDER, "hold-at-failpoint") else DISRUPTIONS.get(name, ()):
-            harm |= FAULTS[tag].harm
+        for each in BUILT_IN:
+            if name in (each.family, _name_kind(each)):
+                harm |= each.harm
         return [*(harm & ~OUTAGE)] or [OUTAGE if harm else name]
 
     def allow(self, bug: Conditions) -> bool:
@@ -175,8 +172,11 @@ def list_faults(schedule: Schedule) -> list[str]:
 
 def name_fault(fault: Action) -> str:
     """Returns the kind of a fault: mostly its family, or the operation of maintenance. Returns "" for a heal."""
-    if isinstance(fault, Custom) and fault.family == MAINTENANCE:
-        return str(dict(fault.values).get("operation", MAINTENANCE))
-    if isinstance(fault, AtFailpoint | FirstStartFault) or tag_of(fault) in MILDER:
-        return tag_of(fault)
-    return fault.family if isinstance(fault, Disruption) else ""
+    if isinstance(fault, Custom):
+        options = dict(fault.values) if fault.family == MAINTENANCE else {}
+        return str(options.get("operation", fault.family))
+    return _name_kind(type(fault)) if isinstance(fault, Disruption) else ""
+
+
+def _name_kind(kind: type[Disruption]) -> str:
+    return tag_of(kind) if kind.milder or issubclass(kind, AtFailpoint | FirstStartFault) else kind.family

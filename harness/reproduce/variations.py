@@ -17,9 +17,9 @@ from sunder.harness.config.objects import make_settings, make_test
 from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.planning import families_in
 from sunder.harness.reproduce.attempt_ids import Method, Variation
-from sunder.harness.reproduce.conditions import list_faults
 from sunder.machine.draws import Draws
 from sunder.nemeses.draw import choose
+from sunder.nemeses.harm import Harm
 from sunder.nemeses.pacing import change_gaps
 from sunder.nemeses.schedule import Schedule, reseeded
 
@@ -52,7 +52,7 @@ def _plan_run(settings: Settings, schedule: Schedule, method: Method) -> Setting
     test = make_test(settings, schedule)
     if method == "a new run with the needed faults":
         needed = families_in(schedule.faults)
-        if any(each.startswith("power-loss") for each in list_faults(schedule)):
+        if any(Harm.UNSYNCED_LOST in each.fault.harm for each in schedule.faults):
             needed.add("power")
         settings = replace(settings, nemesis=tuple(sorted(needed)), options=make_settings(test).options)
     seconds = ELECTIONS * test.election_ns / 1e9

@@ -6,7 +6,7 @@ Each world implements `Controlled`, which starts a node's process, sends it sign
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import ClassVar, Literal, Protocol
+from typing import ClassVar, Protocol
 
 import msgspec
 
@@ -17,10 +17,18 @@ from sunder.harness.core.spec.running_world import ON_INJECTED, State
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.history.values import as_mapping
-from sunder.nemeses.fault import Evidence
-from sunder.nemeses.process import Kill, Pause, ProcessFault, Restart, Resume, Stop, Throttle
+from sunder.nemeses.fault import BUILT_IN, Evidence
+from sunder.nemeses.process import Crash, NewAddress, Pause, ProcessFault, Restart, Resume, Stop, Throttle
 
-Signal = Literal["KILL", "TERM", "STOP", "CONT"]
+Signal = str
+"""The name of a signal, without `SIG`."""
+
+_CRASHES = {
+    each.family: each.signal for each in BUILT_IN if issubclass(each, Crash) and each is not NewAddress
+}
+ENDING_SIGNALS = {*_CRASHES.values()}
+SIGNALS = {name: f"SIG{name} to the node's process" for name in (*_CRASHES.values(), "STOP", "CONT")}
+"""How each signal is sent, unless a world says otherwise."""
 
 
 class Controlled(Protocol):
@@ -96,10 +104,10 @@ class Processes:
         nodes = [self._nodes[name] for name in fault.nodes]
         self._paused -= {*fault.nodes}
         match fault:
-            case Kill():
-                return await kill(nodes, self._now_ns)
             case Stop():
                 return await stop(nodes, self._now_ns, held_ns)
+            case Crash():
+                return await _end(nodes, self._now_ns, fault.signal, SIGNAL_S)
             case Restart():
                 return await restart(nodes, self._now_ns, until_ns)
             case Pause():
@@ -150,8 +158,7 @@ def describe_signal(signal: Signal) -> str:
 def mechanisms(signals: Mapping[Signal, str]) -> dict[str, str]:
     """Describes how each family of process faults is injected. `signals` describes how each signal is sent."""
     return {
-        "kill": signals["KILL"],
-        "stop": signals["TERM"],
+        **{family: signals[name] for family, name in _CRASHES.items()},
         "pause": signals["STOP"],
         "throttle": f"alternately: {signals['STOP']}, and {signals['CONT']}",
     }

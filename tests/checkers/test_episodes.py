@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from itertools import combinations, product
-from typing import Any, get_args
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -16,11 +16,12 @@ from sunder.checkers.running import check_all, run_checker
 from sunder.harness.judging.health_sample import HealthSample
 from sunder.history.history import NEVER, History
 from sunder.history.op import Op
-from sunder.nemeses.fault import FAULTS, INSTANT, Custom, Disruption, tag_of
+from sunder.nemeses import fault as faults
+from sunder.nemeses.fault import FAULTS, INSTANT, tag_of
 from sunder.nemeses.harm import DECLARABLE, Harm
 from sunder.timeline.episodes import Span, timeline_of
 
-BUILT_IN = [tag_of(each) for each in get_args(Disruption) if each is not Custom]
+BUILT_IN = [tag_of(each) for each in faults.BUILT_IN]
 
 
 def inject(

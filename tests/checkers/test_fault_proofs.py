@@ -1,6 +1,6 @@
 """A fault counts if it hit the database and lasted until its heal. A heal counts if it ended the fault."""
 
-from typing import Any, get_args
+from typing import Any
 
 import msgspec
 import pytest
@@ -11,7 +11,7 @@ from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.history.history import History
 from sunder.history.op import NEMESIS, PROBE, Header, Op
 from sunder.history.text import parse
-from sunder.nemeses.fault import Heal, tag_of
+from sunder.nemeses.fault import FAULTS, Heal
 
 Step = tuple[str, Any, Any]
 """The name of a fault or of an observation, its description, and its evidence."""
@@ -29,7 +29,7 @@ def open_ones(family: str, *steps: Step, world: str = "docker", written: bool = 
     """Returns the open obligations with their reasons. The steps are 3 s apart."""
     events: list[Op] = []
     for number, (f, about, seen) in enumerate(steps):
-        process, meta = NEMESIS, {"family": family, "heal": f in map(tag_of, get_args(Heal))}
+        process, meta = NEMESIS, {"family": family, "heal": issubclass(FAULTS.get(f, object), Heal)}
         if f == "cluster-state":
             process, meta = PROBE, {"when": "now"}
         time = number * 3_000_000_000

@@ -168,7 +168,7 @@ def test_every_family_is_healed_at_the_end(name: str) -> None:
 
 
 def test_over_many_seeds_every_shape_and_mode_is_drawn() -> None:
-    drawn = [partition.partition.choose(FIVE, Draws(seed), 1) for seed in range(200)]
+    drawn = [partition.Partition.choose(FIVE, Draws(seed), 1) for seed in range(200)]
     assert {p.shape for p in drawn} == set(partition.SHAPES)
     assert {p.mode for p in drawn} == {"drop", "reject"}
     assert all(isinstance(p, Partition) and p.blocked for p in drawn)
@@ -177,7 +177,7 @@ def test_over_many_seeds_every_shape_and_mode_is_drawn() -> None:
 def test_over_many_seeds_clocks_jump_drift_and_strobe_both_ways_on_some_nodes_and_not_on_all() -> None:
     seen: set[tuple[str, bool]] = set()
     for seed in range(300):
-        fault = clock.clock.choose(FIVE, Draws(seed), 1)
+        fault = clock.Skew.choose(FIVE, Draws(seed), 1)
         match fault:
             case Skew(sizes) | Drift(sizes):
                 hit, amounts = tuple(sizes), list(sizes.values())

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from sunder.machine.draws import Draws
+from sunder.nemeses import custom
 from sunder.nemeses import fault as f
-from sunder.nemeses.base import Family
 from sunder.nemeses.dense import DenseInjections, plan_last_crash
 from sunder.nemeses.failpoint import AtFailpoint
 from sunder.nemeses.maintenance import add_maintenance, choose_operations
@@ -59,7 +59,7 @@ def follow(steps: Sequence[TimedFault]) -> list[set[tuple[type, str]]]:
     owed = [set[tuple[type, str]]()]
     for fault in (each.fault for each in steps):
         heal = f.undo(fault) if isinstance(fault, f.Disruption) else fault
-        own = {(type(heal), node) for node in nodes_in(heal) or [""] if not f.is_instant(fault)}
+        own = {(type(heal), node) for node in nodes_in(heal) or [""] if not fault.instant}
         owed.append(owed[-1] - own if heal is fault else owed[-1] | own)
     return owed[1:]
 
@@ -206,9 +206,9 @@ def test_the_heals_of_own_faults_on_links_come_first_and_the_others_last(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for each in (
-        Family("jam", "", "links"),
-        Family("lock", "", "database"),
-        Family("poke", "", "database", instant=True),
+        custom.family("jam", "", {}, "links", instant=False),
+        custom.family("lock", "", {}, instant=False),
+        custom.family("poke", "", {}, instant=True),
     ):
         monkeypatch.setitem(f.FAMILY, each.name, each)
     assert f.healers(("lock", "poke", "kill", "jam"), A) == [

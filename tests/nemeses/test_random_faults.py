@@ -23,8 +23,8 @@ DRAW, NUMBERS = Draws(1), range(2_000)
 
 @cache
 def draw_all(family: str) -> list[Any]:
-    if chooser := f.FAMILY[family].choose:
-        return [chooser(NODES, DRAW, n) for n in NUMBERS]
+    if family != "client":
+        return [f.FAMILY[family].choose(NODES, DRAW, n) for n in NUMBERS]
     return [client.random_fault(NODES, 5, DRAW, n) for n in NUMBERS]
 
 
@@ -131,7 +131,7 @@ def test_a_fault_is_possible_exactly_within_its_limits(
 
 def test_the_traits_of_faults_follow_from_their_families() -> None:
     faults = [each for name in f.FAMILIES if name != "membership" for each in draw_all(name)[:50]]
-    assert {type(each) for each in faults if f.is_instant(each)} == {
+    assert {type(each) for each in faults if each.instant} == {
         f.ResetConnections,
         f.KillClients,
         f.HoldAtFailpoint,
@@ -161,7 +161,7 @@ def test_each_shape_of_partition_leaves_each_node_the_right_number_of_peers(size
     assert reach("isolate") == [1] + [size - 1] * (size - 1)
     assert reach("bridge") == [few + 1] * few + [size] + [many] * (many - 1)
     assert {*reach("majorities-ring")} in ({few + 1}, {few + 2})
-    drawn: Any = partition.partition.choose
+    drawn: Any = partition.Partition.choose
     assert len({each.shape for n in range(40) if not (each := drawn(nodes, DRAW, n)).problem()}) == (
         5 if size > 3 else 3
     )
@@ -227,7 +227,9 @@ def test_a_series_keeps_its_times_and_its_order() -> None:
         (7, f.Restart(A)),
     ]
     for first in (f.Pause, f.Kill):
-        stages: list[Any] = series.crash_in_stages(first, f.PowerLoss, NODES[:3], (5, 2), DRAW, 1)
+        stages: list[Any] = series.crash_in_stages(
+            f.FAMILY[first.family], f.FAMILY["power"], NODES[:3], (5, 2), DRAW, 1
+        )
         behind, others, back, early, late = (each.fault for each in stages)
         assert (type(behind), back, late) == (first, f.undo(behind), f.undo(others))
         assert {*early.nodes} < {*others.nodes} == {*NODES[:3]} - {*behind.nodes}

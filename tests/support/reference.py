@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
-from typing import get_args
 
 import click
 import fault_table
@@ -26,7 +25,7 @@ from sunder.harness.core.spec.database import list_options
 from sunder.harness.databases.dynamo import rare_branches
 from sunder.harness.planted_bugs.catalog import PLANTED_BUGS
 from sunder.harness.results.report.glossary import TERMS
-from sunder.nemeses.fault import Custom, Disruption, tag_of
+from sunder.nemeses.fault import BUILT_IN, FAMILIES, FAMILY, tag_of
 from sunder.nemeses.harm import ANY_HARM, TO_NODES, Harm
 from sunder.store.config import Config
 
@@ -124,11 +123,18 @@ def excuses() -> str:
     return table(("excuse", "incident", "harm", "reach", "ends", "why"), rows)
 
 
+def families() -> str:
+    """Returns a Markdown table of the built-in families of faults."""
+    rows = (
+        (f"`{name}`", FAMILY[name].description, "yes" if FAMILY[name].keeps_away else "") for name in FAMILIES
+    )
+    return table(("family", "what happens", "absence"), rows)
+
+
 def harms() -> str:
     """Returns a Markdown table of the harms that the built-in faults have."""
-    faults = [each for each in get_args(Disruption) if each is not Custom]
     rows = (
-        (f"`{harm.words[0]}`", ", ".join(tag_of(each) for each in faults if harm in each.harm))
+        (f"`{harm.words[0]}`", ", ".join(tag_of(each) for each in BUILT_IN if harm in each.harm))
         for harm in Harm
     )
     return table(("harm", "faults"), [row for row in rows if row[1]])
@@ -168,6 +174,7 @@ def decisions() -> str:
 
 TABLES: dict[str, Callable[[], str]] = {
     "planted_bugs": planted_bugs,
+    "families": families,
     "faults": fault_table.table,
     "presets": presets,
     "excuses": excuses,

@@ -18,7 +18,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core.spec.world import Diagnosis
 from sunder.harness.worlds.containers.image import build_node_image
 from sunder.harness.worlds.containers.world import Docker
-from sunder.nemeses.fault import DISRUPTIONS
+from sunder.nemeses.fault import FAMILY, tag_of
 
 
 @click.command()
@@ -69,7 +69,7 @@ def show(world: str, found: Diagnosis) -> None:
     below = {check.found: f"see {check.what} below" for check in found.checks}
     rows: dict[tuple[str, str], list[str]] = {}
     for family, support in found.supports.items():
-        for fault in DISRUPTIONS[family]:
+        for fault in map(tag_of, FAMILY[family].faults):
             how, remedy = support.mechanism, support.remedy
             rows.setdefault(("yes", how) if how else ("no", below.get(remedy, remedy)), []).append(fault)
     screen.out(screen.paint(f"Faults in {world}", "bold"))

@@ -21,7 +21,7 @@ from sunder.harness.config.build import build_test, make_trial
 from sunder.harness.config.project.database import NODES
 from sunder.harness.config.project.place import FILE
 from sunder.harness.config.registry import DEFAULTS
-from sunder.harness.config.settings import Settings
+from sunder.harness.config.settings import ALL, Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec import declaration, secrets
 from sunder.harness.core.spec.progress import Progress, Step
@@ -31,8 +31,7 @@ from sunder.harness.judging.verdicts import harness_error
 from sunder.harness.results import next_steps
 from sunder.harness.results.recording import Recording
 from sunder.history.plural import count
-
-CRASHES = {"kill", "stop", "power", "failpoint", "all"}
+from sunder.nemeses.fault import Restart, select_families
 
 PLACES = ("world", "compose", "roles", "containers", "options")
 """The settings that say where the database runs, and its options. The options of worlds are added."""
@@ -65,7 +64,8 @@ def try_(file: str | None, **flags: Any) -> int:
         projects.check_campaigns(project)
     usual_nodes = DEFAULTS.get(name, {}).get("nodes", NODES)
     variables = {each.variable for each in configuration.list_options().values() if _takes(each)}
-    kills = not CRASHES.isdisjoint(configuration.defaults(None, None, name)["nemesis"])
+    usual = configuration.defaults(None, None, name)["nemesis"]
+    kills = ALL in usual or select_families(lambda family: family.heal is Restart, usual)
     fixed = {
         "system": name,
         "nodes": flags["nodes"] or usual_nodes,

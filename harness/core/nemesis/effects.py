@@ -1,34 +1,17 @@
 """Tracks what the faults of a run have done so far: which are active, which nodes they have hit, and when they ended."""
 
-import msgspec
-
-from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.history.op import MAINTENANCE
 from sunder.nemeses import fault as faults
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.disk import MendDisk, SlowFsync
+from sunder.nemeses.disk import SlowFsync
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Partition, Pause
-from sunder.nemeses.harm import TO_CLIENTS, Harm, read_harm
-from sunder.nemeses.membership import SettleRing
+from sunder.nemeses.fault import Action, Disruption, Evidence, Heal, Partition, find_harm
+from sunder.nemeses.harm import TO_CLIENTS, Harm
 from sunder.nemeses.process import Restart
 from sunder.nemeses.target import find_victim, list_victims, nodes_in
 
-NEED_TIME = (Restart, MendDisk, SettleRing, EndCustom)
-"""The heals that end their fault only when they have completed.
-
-All other heals take effect as soon as they are injected.
-"""
-
 SPARES_REPLICATION = Harm.CLOCK | TO_CLIENTS
 """The harms under which nodes can still exchange and store data at full speed."""
-
-
-def find_harm(fault: Action) -> Harm:
-    """Returns what a step can do to its nodes. A user's fault declares that in its class."""
-    if isinstance(fault, Custom):
-        return read_harm(CUSTOM_FAULTS[fault.family].harm if fault.family in CUSTOM_FAULTS else ())
-    return fault.find_harm(msgspec.structs.asdict(fault))
 
 
 def hinders_replication(harm: Harm) -> bool:
@@ -102,7 +85,8 @@ class Effects:
         return [*dict.fromkeys(node for node, _ in self.absences)]
 
     def is_dead(self, node: str) -> bool:
-        return any(each == node and fault.heal is Restart for each, fault in self.absences)
+        own = (fault for each, fault in self.absences if each == node)
+        return any(fault.heal is Restart or Harm.DOWN in find_harm(fault) for fault in own)
 
     def list_separated(self) -> list[str]:
         """Returns the nodes that are away, but alive. They may not know what they have missed."""
@@ -124,7 +108,7 @@ class Effects:
         self.victims += [node for node in nodes_in(fault) if node in self._nodes]
         if (victim := find_victim(fault)) in self._nodes:
             self.last_victims[None] = self.last_victims[fault.family] = victim
-        if not faults.is_instant(fault):  # even an injection that fails may break something
+        if not fault.instant:  # even an injection that fails may break something
             heal = faults.undo(fault)
             self._broken.setdefault(for_nodes(heal, ()), set()).update(nodes_in(heal))
             if not self.concerns_replication(fault):
@@ -133,11 +117,11 @@ class Effects:
     def note_evidence(self, fault: Action, evidence: Evidence) -> None:
         if isinstance(fault, Heal):
             self._note_heal(fault, evidence)
-        elif faults.is_instant(fault) and fault.family != MAINTENANCE:
+        elif fault.instant and fault.family != MAINTENANCE:
             self.note_end(fault, evidence.verified_ns)
         if isinstance(fault, Disruption):
             self._note_absence(fault, evidence)
-            if evidence.verified and not faults.is_instant(fault):
+            if evidence.verified and not fault.instant:
                 name = fault.family if isinstance(fault, Custom) else faults.tag_of(fault)
                 self.standing[name] = fault.heal
         elif not isinstance(fault, EndCustom):
@@ -167,8 +151,10 @@ class Effects:
             is_away = fault.ends_process and evidence.verified
         elif isinstance(fault, SlowFsync):
             is_away = fault.hangs
+        elif isinstance(fault, Custom):
+            is_away = evidence.verified and faults.keeps_away(fault)
         else:
-            is_away = isinstance(fault, Pause) or fault.heal is Restart
+            is_away = faults.keeps_away(fault) or fault.heal is Restart
         if is_away:
             self.absences += [(node, fault) for node in hit]
             if all(map(self.is_dead, self._nodes)):
@@ -178,7 +164,8 @@ class Effects:
         def ends(node: str, fault: Disruption) -> bool:
             if isinstance(fault, Partition):  # a new partition replaces the old one
                 return step.family == fault.family
-            return fault.heal is type(step) and node in nodes_in(step)
+            is_own = fault.heal is type(step) and (fault.heal is not EndCustom or step.family == fault.family)
+            return is_own and node in nodes_in(step)
 
         self.absences = [each for each in self.absences if not ends(*each)]
 
@@ -186,7 +173,7 @@ class Effects:
         broken = self.find_broken(heal)
         if broken is None or (nodes_in(heal) and broken.isdisjoint(nodes_in(heal))):
             return
-        self.note_end(heal, evidence.verified_ns if isinstance(heal, NEED_TIME) else evidence.injected_ns)
+        self.note_end(heal, evidence.verified_ns if heal.takes_time else evidence.injected_ns)
         if evidence.verified:
             broken -= {*nodes_in(heal)}
             if not broken:

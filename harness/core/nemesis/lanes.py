@@ -7,16 +7,15 @@ the lanes that it needs. So a slow restart or a slow verification does not delay
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Literal, get_args
+from typing import get_args
 
 from sunder.harness.core.nemesis.plan import Plan
 from sunder.history.generator import NEVER
 from sunder.nemeses import fault as faults
+from sunder.nemeses.base import Lane
 from sunder.nemeses.fault import Action, Heal
 from sunder.nemeses.schedule import Lookahead, TimedFault, split_round
 from sunder.nemeses.target import nodes_in
-
-Lane = Literal["processes", "links", "clocks", "clients"]
 
 ALL: tuple[Lane, ...] = get_args(Lane)
 
@@ -173,18 +172,4 @@ def list_lanes(fault: Action) -> tuple[Lane, ...]:
     >>> list_lanes(faults.HealPartition()), list_lanes(faults.Wipe(("n1",))) == ALL
     (('links',), True)
     """
-    match fault:
-        case faults.Kill() | faults.Stop() | faults.NewAddress() | faults.Restart(upgraded=False):
-            # A container's network starts and ends with its process, and all active faults are applied again to a new
-            # process.
-            return "processes", "links", "clocks"
-        case faults.Pause() | faults.Throttle() | faults.Resume():
-            return "processes", "clocks"  # a paused process cannot report its clock
-        case faults.Partition() | faults.HealPartition() | faults.Impair() | faults.RestoreLinks():
-            return ("links",)
-        case faults.Skew() | faults.Drift() | faults.Strobe() | faults.ResetClocks():
-            return ("clocks",)
-        case faults.PauseClients() | faults.KillClients() | faults.ResumeClients():
-            return ("clients",)
-        case _:  # it may change anything, so it runs alone until it is verified
-            return ALL
+    return ALL if isinstance(fault, faults.Restart) and fault.upgraded else fault.lanes or ALL

@@ -12,7 +12,7 @@ from sunder.harness.core.spec.running_world import Unsupported
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
 from sunder.nemeses.custom import Custom, EndCustom
-from sunder.nemeses.fault import Action, Evidence, is_instant, takes_nodes
+from sunder.nemeses.fault import Action, Evidence, takes_nodes
 from sunder.nemeses.membership import TOO_FEW, RingFault, SettleRing
 from sunder.nemeses.process import Restart
 from sunder.nemeses.target import nodes_in
@@ -75,7 +75,7 @@ class Unfinished:
 
     def expect_restart(self, fault: Custom) -> None:
         """Notes the nodes that come back by themselves. For example, Kubernetes starts a deleted pod again."""
-        if takes_nodes(fault) and is_instant(fault):
+        if takes_nodes(fault) and fault.instant:
             self._starting |= {*fault.nodes}
 
     async def await_nodes(self, until_ns: int = NEVER) -> None:

@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from sunder.checkers.dynamo.restarts import OBSERVATION, RESTART
-from sunder.harness.core.nemesis.effects import find_harm
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.replicas.ledger import Ledger
@@ -18,6 +17,7 @@ from sunder.harness.core.spec.inspector import OBSERVE_EVERY_NS, Inspector
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import MS
 from sunder.history.own_keys import is_idle_key
+from sunder.nemeses.fault import find_harm
 from sunder.nemeses.harm import Harm
 
 NEW_KEYS_MAX, KEYS_MAX = 3, 12

@@ -10,12 +10,11 @@ from msgspec.structs import replace
 from sunder.harness.core.keys.keys import Keys, can_retire
 from sunder.harness.core.keys.new_keys import has_new_keys
 from sunder.harness.core.keys.reads import ask_for
-from sunder.harness.core.nemesis.effects import find_harm
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.session import Session
 from sunder.history.generator import SECOND, Ask, Context, Generator, Step
 from sunder.history.own_keys import FIRST_SENTINEL
-from sunder.nemeses.fault import Action
+from sunder.nemeses.fault import Action, find_harm
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.target import nodes_in
 from sunder.workloads.keys import find_written_key

@@ -10,6 +10,7 @@ from sunder.harness.core.spec.guarantees import Checks, list_levels
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.maintenance import Operation, find_operations
 from sunder.harness.core.spec.parts import Diagnostics, Membership, Replication, Timing, Tolerance
+from sunder.nemeses.fault import DESTRUCTIVE, FAMILIES, FAMILY
 from sunder.workloads import WORKLOADS
 from sunder.workloads.connection import METHODS
 from sunder.workloads.pass_through import PassThrough
@@ -17,9 +18,6 @@ from sunder.workloads.registers import register_levels
 from sunder.workloads.workload import KEYWORDS, Requests, Workload
 
 Declared = Database | type[Database]
-
-DAMAGES = ("wipe", "rollback", "rot", "fsync")
-"""The fault families that destroy synced data. Most databases need an operator to repair such damage."""
 
 PERIODS = {
     "repair_seconds": "the time between repairs",
@@ -165,6 +163,8 @@ def find_replacement_family(database: Database) -> str:
 def list_refused_faults(database: Declared) -> dict[str, str]:
     """Returns the families of faults with which the database cannot be tested, each with the reason."""
     tolerance = Tolerance.of(database)
+    # A database that does not survive a kill does not survive the crashes that end a process in the same way.
+    excluded, alike = tolerance.excluded_faults, {name: FAMILY[name].faults[0].ends_like for name in FAMILIES}
     changes = can_rejoin(database) or defines(Membership.of(database), "change_members")
     damage = (
         f"a damaged disk may lose acknowledged data; if {database.name} prevents this, "
@@ -172,7 +172,8 @@ def list_refused_faults(database: Declared) -> dict[str, str]:
     )
     refused = {
         **({} if changes else {"membership": "it has no `sunder.Membership` with `leave` and `join`"}),
-        **dict.fromkeys(DAMAGES, damage),
-        **tolerance.excluded_faults,
+        **dict.fromkeys(DESTRUCTIVE, damage),
+        **{name: excluded[like] for name, like in alike.items() if like in excluded},
+        **excluded,
     }
     return {family: why for family, why in refused.items() if family not in tolerance.survives}

@@ -10,7 +10,7 @@ from sunder.harness.common.options import Option, collect_options
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.nemeses import custom
-from sunder.nemeses.fault import DISRUPTIONS, FAMILIES, FAMILY, FAULTS
+from sunder.nemeses.fault import FAMILIES, FAMILY, FAULTS
 from sunder.nemeses.harm import DECLARABLE, Harm, read_harm
 
 
@@ -31,7 +31,8 @@ class Fault:
     """What the fault changes. sunder never plans two random faults for the same time if both affect processes."""
     harm: ClassVar[tuple[str, ...]] = ()
     """What the fault does to its node, such as `("disk-full",)` or `("down",)`. It then excuses what a built-in fault with
-    this harm does (`sunder docs excuses`). Without this, it may explain any error of a client, except a bug."""
+    this harm does (`sunder docs excuses`). Without this, it may explain any error of a client, except a bug.
+    A fault with `heal` that is `down`, `frozen` or `cut`, and destroys no data, also gets long absences and rotations."""
     reverts: ClassVar[bool] = True
     """Whether `heal` brings back what `observe` returned before the fault. Set it to False if the effect stays, such as
     a new leader."""
@@ -75,11 +76,9 @@ def find_harm_of(families: Iterable[str]) -> Harm:
     ['down', 'frozen', 'unsynced-lost']
     """
     harm = Harm(0)
-    for family in families:
-        if family in CUSTOM_FAULTS or family not in DISRUPTIONS:
-            harm |= read_harm(getattr(CUSTOM_FAULTS.get(family), "harm", ())) or Harm.UNDECLARED
-        for name in DISRUPTIONS.get(family, ()):
-            harm |= FAULTS[name].harm
+    for family in map(FAMILY.get, families):
+        for each in (family, *family.faults) if family else (custom.Custom,):
+            harm |= each.harm
     return harm
 
 
@@ -95,10 +94,10 @@ def add_fault(fault: type[Fault], source: str, reserved: tuple[str, ...] = ()) -
             f"{source}: the fault {fault.__name__} has an {refuse_unknown('harm', word, DECLARABLE)}"
         )
     CUSTOM_FAULTS[fault.name] = fault
-    description = (fault.__doc__ or fault.name).strip().partition("\n")[0]
+    summary = (fault.__doc__ or fault.name).strip().partition("\n")[0]
     choices = {name: option.form.choices or (option.default,) for name, option in fault.options.items()}
-    instant = fault.heal is Fault.heal
-    FAMILY[fault.name] = custom.family(fault.name, description, choices, fault.affects, instant=instant)
+    instant, harm = fault.heal is Fault.heal, read_harm(fault.harm) or Harm.UNDECLARED
+    FAMILY[fault.name] = custom.family(fault.name, summary, choices, fault.affects, harm, instant=instant)
 
 
 def command_that_heals(name: str, node: Node) -> str | None:

@@ -5,18 +5,13 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from sunder.checkers.guarantees import (
-    CrashGuarantee,
-    ExpectedExit,
-)
+from sunder.checkers.guarantees import CrashGuarantee, ExpectedExit
 from sunder.harness.core.spec.client import has_method, takes
-from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.parts import Diagnostics, Part, Replication, Tolerance
 from sunder.harness.core.spec.properties import properties_of
 from sunder.history.values import as_mapping
-from sunder.nemeses.fault import DISRUPTIONS, FAMILIES, FAMILY, FAULTS, Custom, list_similar_families
-from sunder.nemeses.harm import read_harm
+from sunder.nemeses.fault import FAMILIES, FAMILY, Custom, list_similar_families
 from sunder.workloads.several import Several, parts_of
 from sunder.workloads.workload import Declaration, Workload
 
@@ -141,12 +136,11 @@ def of_nodes(database: Database, families: Sequence[str]) -> dict[str, Any]:
 
 def list_expected_exits(database: Database, families: Sequence[str]) -> tuple[ExpectedExit, ...]:
     """Returns the exits that a database expects under these faults, or under others that end a process in the same way."""
-    alike = {
-        *families,
-        *(FAULTS[tag].ends_like for family in families for tag in DISRUPTIONS.get(family, ())),
-    }
-    for family in CUSTOM_FAULTS.keys() & families:
-        alike |= list_similar_families(Custom, family, read_harm(CUSTOM_FAULTS[family].harm))
+    alike = {*families}
+    for family in filter(None, map(FAMILY.get, families)):
+        alike |= {each.ends_like for each in family.faults}
+        if not family.faults:
+            alike |= list_similar_families(Custom, family.name, family.harm)
     return tuple(each for each in Tolerance.of(database).expected_exits if each.fault in alike)
 
 

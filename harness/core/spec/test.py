@@ -30,10 +30,10 @@ from sunder.history.op import MAINTENANCE
 from sunder.machine.draws import Draws
 from sunder.nemeses.base import Family
 from sunder.nemeses.draw import Draw
-from sunder.nemeses.failpoint import PowerLossAtFailpoint
-from sunder.nemeses.first_start import FirstStartFault, PowerLossInFirstStart, choose_crashes
-from sunder.nemeses.process import PowerLoss, Restart
-from sunder.nemeses.rotation import HARD_CRASHES
+from sunder.nemeses.fault import select_families
+from sunder.nemeses.first_start import FirstStartFault, choose_crashes
+from sunder.nemeses.harm import Harm
+from sunder.nemeses.process import Restart
 from sunder.nemeses.schedule import Schedule, TimedFault
 from sunder.workloads.workload import Options, Workload
 
@@ -182,14 +182,15 @@ class Test(Parameters):
             return False
         if self.schedule:
             return any(
-                isinstance(each.fault, PowerLoss | PowerLossAtFailpoint) for each in self.schedule.faults
+                Harm.UNSYNCED_LOST in each.fault.harm and not each.fault.instant
+                for each in self.schedule.faults
             )
         return "power" in self.needed_families
 
     @property
     def draws_hard_crashes(self) -> bool:
         """Whether the seed chooses the faults, and may end a node without warning."""
-        return not self.schedule and any(each in HARD_CRASHES for each in self.families)
+        return not self.schedule and bool(select_families(lambda family: family.crashes_hard, self.families))
 
     @property
     def possible_families(self) -> tuple[str, ...]:
@@ -201,7 +202,7 @@ class Test(Parameters):
         """The families that the world and the database must support. A power loss at a failpoint also needs `power`."""
         written = [*(self.schedule.faults if self.schedule else ()), *self._plan_script()]
         families = [*self.possible_families, *(each.family for each in self.first_crashes)]
-        if any(isinstance(each.fault, PowerLossAtFailpoint | PowerLossInFirstStart) for each in written):
+        if any(Harm.UNSYNCED_LOST in each.fault.harm for each in written):
             families.append("power")
         if any(isinstance(each.fault, Restart) and each.fault.new_address for each in written):
             families.append("new-address")

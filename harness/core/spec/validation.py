@@ -10,7 +10,6 @@ from sunder.harness.common.errors import refuse_unknown
 from sunder.harness.core.spec import declaration, guarantees, live_judging
 from sunder.harness.core.spec.client import Node, has_leader
 from sunder.harness.core.spec.database import defines
-from sunder.harness.core.spec.declaration import DAMAGES
 from sunder.harness.core.spec.declared_lines import Declared
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS, command_that_heals
 from sunder.harness.core.spec.guarantees import Checks, list_levels
@@ -20,7 +19,7 @@ from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, FIRST_START, MAINTENANCE
 from sunder.machine.disk.file_systems import RULES
-from sunder.nemeses.fault import FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
+from sunder.nemeses.fault import DESTRUCTIVE, FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
 from sunder.nemeses.harm import DISK_ERRORS
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS, large_values
@@ -86,7 +85,7 @@ def find_mistakes(test: Test) -> Iterator[str]:
         ("fault", Tolerance.of(database).excluded_faults, (*FAMILIES, tag_of(ErrorAtFailpoint), FIRST_START)),
         ("harm", Tolerance.of(database).needs_restart, DISK_ERRORS.words),
         ("state", Tolerance.of(database).no_failover_if, HALF_ALIVE),
-        ("fault", Tolerance.of(database).survives, DAMAGES),
+        ("fault", Tolerance.of(database).survives, DESTRUCTIVE),
         ("fault", [each.fault for each in Tolerance.of(database).expected_exits], FAMILY),
     ):
         yield from (

@@ -14,7 +14,6 @@ from sunder.harness.common.options import options_of, struct_of
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.database import Database
-from sunder.harness.core.spec.declaration import DAMAGES
 from sunder.harness.core.spec.fault import find_harm_of
 from sunder.harness.core.spec.guarantees import Checks, describe_to
 from sunder.harness.core.spec.parts import (
@@ -38,7 +37,7 @@ from sunder.harness.worlds.nodes.program import CODE, FOLDER, SITE, VERSION
 from sunder.harness.worlds.simulator.runtime import SimNode
 from sunder.harness.worlds.simulator.simulation import SimWorld, Watcher
 from sunder.harness.worlds.simulator.world import Simulated
-from sunder.nemeses.fault import Evidence
+from sunder.nemeses.fault import DESTRUCTIVE, Evidence
 from sunder.nemeses.harm import DISK_ERRORS, TO_CLIENTS, Harm
 from sunder.nemeses.membership import RingFault
 from sunder.store.config import Bucket, Config
@@ -220,7 +219,7 @@ class Dynamo(Database, Simulated):
     timing = DynamoTiming(start_seconds=180.0, restart_seconds=20.0, last_read_seconds=10.0)
     diagnostics = DynamoDiagnostics(inspector=DynamoInspector, metrics_path="/metrics", logs_only_bugs=True)
     tolerance = Tolerance(
-        survives=DAMAGES,
+        survives=DESTRUCTIVE,
         value_bytes_max=0,  # the inspector must read numbers, so the option `value_bytes` pads them with spaces
         expected_exits=tuple(
             ExpectedExit(fault, log)

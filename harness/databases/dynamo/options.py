@@ -6,9 +6,11 @@ from pathlib import Path
 from typing import Literal
 
 from sunder.harness.common.options import declare
+from sunder.harness.core.spec.fault import find_harm_of
 from sunder.harness.core.spec.test import Test
 from sunder.history import plural
 from sunder.nemeses.fault import DESTRUCTIVE
+from sunder.nemeses.harm import Harm
 
 Mode = Literal["siblings", "lww"]
 ReadRepair = Literal["blocking", "async", "off"]
@@ -99,7 +101,8 @@ class DynamoOptions:
     def _losses(self, test: Test) -> Iterator[str]:
         """Yields a message if these faults would make even a correct store break its guarantees."""
         seconds = max(test.time_seconds, DENSE_SECONDS) if test.dense else test.time_seconds
-        if {"rollback", "rot"} & set(test.families) and self.reap_after_seconds < seconds:
+        brings_back = find_harm_of(test.families) & (Harm.ROLLED_BACK | Harm.DAMAGED)
+        if brings_back and self.reap_after_seconds < seconds:
             yield (
                 "rollback and rot can bring back a deleted value, which looks like a new one if its tombstone was "
                 "already removed: set `reap_after` above --time, or add --set unrestricted=true to count lost writes without "

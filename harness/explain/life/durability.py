@@ -17,6 +17,7 @@ from sunder.harness.explain.values import Pattern
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 from sunder.history.plural import count
+from sunder.nemeses.harm import TO_FILES, Harm
 
 HIDING_BYTES_MIN = 64
 
@@ -119,7 +120,7 @@ class _Copies:
         events, node = self._events, self._events[written].node
         later = (events[at] for at in range(written, self._ledger.period.stop))
         end_ns = next((e.at_ns for e in later if e.node == node and e.kind in ("exit", "disk")), NEVER)
-        end_ns = min(end_ns, find_fault_ns(self._case, ["kill", "power", "disk"], events[written]))
+        end_ns = min(end_ns, find_fault_ns(self._case, Harm.DOWN | TO_FILES, events[written]))
         if (synced_ns := self._ledger.holders[node].copies[0].synced_ns) < end_ns:
             return f"synced at {clock(synced_ns)}"
         return "" if end_ns == NEVER else f"still unsynced at {clock(end_ns)}"

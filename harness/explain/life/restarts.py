@@ -9,14 +9,15 @@ from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.replica_lanes import Moment, Trail
 from sunder.harness.explain.run.fault_spans import FaultSpan
 from sunder.history.history import NEVER
+from sunder.nemeses.harm import Harm
 
-DESTRUCTIVE = ("wipe", "rollback", "rot", "damage")
-"""The faults that destroy durable data."""
+CHANGES_FILES = Harm.WIPED | Harm.ROLLED_BACK | Harm.DAMAGED
+"""The harms that destroy durable data."""
 
 
 def find_crash(faults: Sequence[FaultSpan], moment: Moment) -> FaultSpan | None:
     """Returns the first fault that has ended the node's process while nothing showed its record."""
-    crashes = (each for each in faults if each.family in ("kill", "power") or each.fault in DESTRUCTIVE)
+    crashes = (each for each in faults if each.harm & (Harm.DOWN | Harm.FILE_ERROR | CHANGES_FILES))
     own = (each for each in crashes if moment.node in each.effects and each.requested_ns <= moment.at_ns)
     since_ns = moment.at_ns - moment.unseen_ns
     found = (each for each in own if max(each.find_last_ns(moment.node), each.verified_ns or 0) >= since_ns)
@@ -28,7 +29,7 @@ def may_lose(trail: Trail, loss: Moment, crash: FaultSpan, faults: Sequence[Faul
     gain = next(e for e in trail.moments[loss.place :: -1] if e.node == loss.node and trail.is_gain(e))
     durable_ns = gain.at_ns + SYNC_NS
     if gain.kind == "disk write":  # only a power loss destroys what a process has written
-        has_cut = any(e.family == "power" and e.start_ns <= loss.at_ns for e in _list_since(faults, gain))
+        has_cut = any(e.cuts_power and e.start_ns <= loss.at_ns for e in _list_since(faults, gain))
         durable_ns = saving.follow(trail.lanes, gain).synced_ns if has_cut else 0
     return crash.start_ns < durable_ns or bool(list_damages(faults, loss, gain.at_ns))
 
@@ -103,7 +104,7 @@ def _explain_files(
         )
         return said, files.destroyed, "the last file with it", f"{verb} {event.target}"
     paths = {each.path for each in files.copies if each.destroyed == NEVER}
-    cuts = (e.verified_ns or e.start_ns for e in faults if e.family == "power" and start.node in e.effects)
+    cuts = (e.verified_ns or e.start_ns for e in faults if e.cuts_power and start.node in e.effects)
     cut_ns = next((each for each in cuts if stored.at_ns <= each <= start.at_ns), None)
     if cut_ns and (created := saving.find_unsynced_name(trail.lanes, start, paths, cut_ns)) is not None:
         event = events[created]
@@ -117,6 +118,6 @@ def _explain_files(
 
 def list_damages(faults: Sequence[FaultSpan], start: Moment, since_ns: int) -> list[FaultSpan]:
     """Returns the faults that have destroyed durable data of a node between a time and its restart."""
-    own = (each for each in faults if each.fault in DESTRUCTIVE and start.node in each.effects)
+    own = (each for each in faults if each.harm & CHANGES_FILES and start.node in each.effects)
     earlier = (each for each in own if each.requested_ns <= start.at_ns)
     return [each for each in earlier if since_ns <= (each.healed_ns or each.verified_ns or each.start_ns)]

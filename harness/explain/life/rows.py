@@ -13,6 +13,7 @@ from sunder.harness.explain.life.words import describe_step
 from sunder.harness.explain.life_picture import Copy, Row
 from sunder.harness.explain.run.fault_spans import FaultSpan, rank_faults
 from sunder.history.history import NEVER
+from sunder.nemeses.harm import Harm
 
 ROWS_MAX, FAULTS_MAX, NEAR_MAX = 14, 50, 2
 
@@ -135,9 +136,7 @@ class Rows:
         node = subject.lacking or (marked[-1].node if marked else "")
         # What a node has recovered may do harm long after its restart.
         crashes = [
-            e
-            for e in self._faults
-            if e.family in ("kill", "power") and node in e.effects and e.start_ns <= wrong_ns
+            e for e in self._faults if Harm.DOWN in e.harm and node in e.effects and e.start_ns <= wrong_ns
         ]
         periods_ns = [
             *((op.invoke.time, op.end_ns) for op in filter(None, [subject.write])),

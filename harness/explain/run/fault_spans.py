@@ -12,14 +12,8 @@ from sunder.harness.explain.run.fault_labels import describe_fault, format_signe
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.op import NEMESIS
 from sunder.history.values import as_mapping
-from sunder.nemeses.fault import (
-    FAMILY,
-    FAMILY_OF,
-    FAULTS,
-    REPLACED,
-    Disruption,
-    is_instant,
-)
+from sunder.nemeses.fault import FAMILY, FAMILY_OF, FAULTS, REPLACED, Disruption
+from sunder.nemeses.harm import Harm
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.foreign_faults import ForeignFault, list_foreign_faults
 from sunder.timeline.heals import links_still_cut
@@ -49,6 +43,8 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     family: str
+    """Its colour in charts: one of FAMILIES. To ask what a fault does, use `harm`."""
+    harm: Harm
     fault: str
     label: str
     effects: dict[str, str] = {}
@@ -82,6 +78,10 @@ class FaultSpan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def injected(self) -> bool:
         return self.error is None
+
+    @property
+    def cuts_power(self) -> bool:
+        return Harm.UNSYNCED_LOST in self.harm
 
     def find_end_ns(self, node: str) -> int | None:
         """Returns when the fault ended on one node. None if it never did."""
@@ -123,6 +123,7 @@ def _of_another_tool(fault: ForeignFault) -> FaultSpan:
     target = "" if first.value is None else f" {plain(first.value, LABEL_MAX)}"
     return FaultSpan(
         family=fault.family,
+        harm=FAMILY[fault.family].harm if fault.family in FAMILY else Harm.UNDECLARED,
         fault=fault.f,
         label=cut(f"{fault.name}{target}", LABEL_MAX),
         start=first.index,
@@ -138,13 +139,13 @@ def _of_another_tool(fault: ForeignFault) -> FaultSpan:
 
 def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> FaultSpan:
     known = FAMILY_OF.get(fault.f, "other")
-    family = FAMILY[known].color or known if known in FAMILY else known
+    family = FAMILY[known].color if known in FAMILY else known
     evidence = as_mapping(fault.complete.value) if fault.complete is not None else {}
     wanted = read_fault(fault)
     effects, label = describe_fault(wanted, history.header.nodes) if wanted else ({}, fault.f)
     if aim := fault.invoke.meta.get("aim"):
         label = f"{label[:-1]}; aimed at {aim})" if label.endswith(")") else f"{label} (aimed at {aim})"
-    instant = wanted is not None and is_instant(wanted)
+    instant = wanted is not None and wanted.instant
     heal = timeline_of(history).find_heal(fault)
     begun = find_injection(history, fault) or (fault.index, fault.invoke.time)
     still_cut = tuple(links_still_cut(heal)) if heal is not None else ()
@@ -171,6 +172,7 @@ def _span(history: History, fault: Operation, doubts: Mapping[int, str]) -> Faul
         error = fault.complete.error or "no reason was given"
     return FaultSpan(
         family=family,
+        harm=timeline_of(history).harm_of(fault),
         fault=fault.f,
         label=label,
         effects=effects,

@@ -19,7 +19,7 @@ from sunder.harness.worlds.nodes.process_table import TREE
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 from sunder.harness.worlds.nodes.shell_node import SHARED_FOLDERS, ShellNode
-from sunder.harness.worlds.processes import Signal
+from sunder.harness.worlds.processes import SIGNALS, Signal
 from sunder.history.alarms import DELETED_POD
 from sunder.history.cluster_state import OUT_OF_MEMORY, POD_DELETED, STOPPED
 
@@ -50,7 +50,7 @@ class PodShell(Remote):
 class PodNode(ShellNode):
     reads_assertions = False
     shared_folders = SHARED_FOLDERS
-    mechanisms: ClassVar[Mapping[Signal, str]] = {
+    mechanisms: ClassVar[Mapping[Signal, str]] = SIGNALS | {
         "KILL": "SIGKILL to all processes of the container, which Kubernetes then starts again",
         "TERM": "SIGTERM to the first process of the container, which Kubernetes then starts again",
         "STOP": "SIGSTOP to all processes of the container",

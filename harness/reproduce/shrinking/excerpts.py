@@ -20,7 +20,7 @@ from sunder.history.generator import NEMESIS_THREAD, NEVER
 from sunder.history.history import History, Operation
 from sunder.machine.draws import MOMENT_BITS, Draws, moment
 from sunder.nemeses import pacing
-from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, is_instant, undo
+from sunder.nemeses.fault import REPLACED, Disruption, Rollback, Settle, undo
 from sunder.nemeses.schedule import Schedule, TimedFault, TimedOp
 from sunder.nemeses.target import LEADER, nodes_in, resolve_targets
 from sunder.timeline.formation import serving
@@ -275,9 +275,9 @@ def _find_spans(faults: Sequence[TimedFault]) -> Iterator[_Span]:
     for place, injection in enumerate(faults):
         fault = injection.fault
         if isinstance(fault, Disruption) and not isinstance(fault, Rollback):
-            heals = () if is_instant(fault) else tuple(_find_heals(fault, faults[place + 1 :]))
+            heals = () if fault.instant else tuple(_find_heals(fault, faults[place + 1 :]))
             yield _Span(
-                injection, heals, heals[-1].time if heals else injection.time if is_instant(fault) else NEVER
+                injection, heals, heals[-1].time if heals else injection.time if fault.instant else NEVER
             )
 
 
@@ -286,7 +286,7 @@ def _find_heals(fault: Disruption, later: Sequence[TimedFault]) -> Iterator[Time
     broken = {*nodes_in(fault)}
     for step in later:
         other = step.fault
-        replaces = isinstance(other, Disruption) and other.heal is fault.heal and not is_instant(other)
+        replaces = isinstance(other, Disruption) and other.heal is fault.heal and not other.instant
         if isinstance(other, Settle) or (replaces and fault.heal in REPLACED):
             yield TimedFault(step.time, undo(fault), step.order)
             return

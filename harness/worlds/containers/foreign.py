@@ -36,6 +36,8 @@ from sunder.harness.worlds.nodes.mechanisms.disks import WITHOUT_FUSE, Disks
 from sunder.harness.worlds.nodes.node import NotReady, RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME, SDK_OUTPUT, Program
 from sunder.harness.worlds.nodes.provider import archive, pack
+from sunder.nemeses.fault import select_families
+from sunder.nemeses.process import Crash
 
 POLL_S = 0.1
 HELPER_RIGHTS = ("NET_ADMIN", "NET_RAW", "SYS_ADMIN", "SYS_PTRACE", CAPABILITY)
@@ -45,7 +47,7 @@ PROGRAMS = (
 )
 """The directories of the programs that a helper container runs."""
 
-ENDING = ("kill", "stop")
+ENDING = select_families(lambda family: issubclass(family.faults[0], Crash))
 """The families that end a running container."""
 
 NO_LAYER = (

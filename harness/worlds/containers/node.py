@@ -21,11 +21,7 @@ from sunder.checkers.health.origins import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.containers.compose import Service, unescape
-from sunder.harness.worlds.containers.engine import (
-    ContainerShell,
-    Engine,
-    ask_engine,
-)
+from sunder.harness.worlds.containers.engine import ContainerShell, Engine, ask_engine
 from sunder.harness.worlds.containers.lifecycle import read_health_check
 from sunder.harness.worlds.nodes.agents.guard import STOPPING
 from sunder.harness.worlds.nodes.assertion_files import call_agent, list_paths
@@ -40,7 +36,7 @@ from sunder.harness.worlds.nodes.node import (
 )
 from sunder.harness.worlds.nodes.program import VERSION, Program
 from sunder.harness.worlds.nodes.shell_node import LOG_S, SHARED_FOLDERS, ShellNode
-from sunder.harness.worlds.processes import Signal
+from sunder.harness.worlds.processes import SIGNALS, Signal
 from sunder.history.alarms import GAP
 from sunder.history.cluster_state import OUT_OF_MEMORY, STOPPED
 
@@ -65,7 +61,7 @@ HARMLESS = ("1", "10", "12")
 class ContainerNode(ShellNode):
     keeps_network = False
     shared_folders = SHARED_FOLDERS
-    mechanisms: ClassVar[Mapping[Signal, str]] = {
+    mechanisms: ClassVar[Mapping[Signal, str]] = SIGNALS | {
         "KILL": "docker kill, which kills all processes of the container",
         "TERM": "the stop signal of the service or its image",
         "STOP": "docker pause, which freezes all processes of the container",

@@ -12,7 +12,7 @@ from sunder.harness.worlds.nodes.node import POLL_S, HiddenExits, NotReady
 from sunder.harness.worlds.nodes.process_table import TREE
 from sunder.harness.worlds.nodes.remote import write_file
 from sunder.harness.worlds.nodes.shell_node import ShellNode
-from sunder.harness.worlds.processes import Signal
+from sunder.harness.worlds.processes import ENDING_SIGNALS, SIGNALS, Signal
 from sunder.history.cluster_state import UNSEEN
 
 FIND = r"""
@@ -41,7 +41,7 @@ command -v journalctl >/dev/null && sed -n 's|.*/\([^/]*\.service\).*|unit \1|p'
 
 
 class ServiceNode(ShellNode):
-    mechanisms: ClassVar[Mapping[Signal, str]] = {
+    mechanisms: ClassVar[Mapping[Signal, str]] = SIGNALS | {
         "KILL": "SIGKILL to all processes of the service, which then stays stopped",
         "TERM": "the command that stops the service",
         "STOP": "SIGSTOP to all processes of the service",
@@ -116,7 +116,7 @@ class ServiceNode(ShellNode):
     async def send(self, name: Signal) -> None:
         if name != "TERM":
             await super().send(name)
-        if name in ("KILL", "TERM"):
+        if name in ENDING_SIGNALS:
             # Stop the service too, because the service manager might restart a killed program immediately.
             await self._manage(self.program.stop)
 

@@ -8,7 +8,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import PurePosixPath
-from typing import IO, ClassVar, NamedTuple, get_args
+from typing import IO, ClassVar, NamedTuple
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.spec.running_world import Reply, State
@@ -22,7 +22,7 @@ from sunder.harness.worlds.nodes.process_table import ProcessTable, Server
 from sunder.harness.worlds.nodes.program import ASSERTIONS, BEGUN, FOLDER, LOG, SDK_OUTPUT, SERVED, Program
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.nodes.start_order import StartOrder
-from sunder.harness.worlds.processes import Signal, describe_signal
+from sunder.harness.worlds.processes import ENDING_SIGNALS, SIGNALS, Signal, describe_signal
 from sunder.history.alarms import CONTROL, LEFT_CLUSTER, Exit, Frame, Gap
 from sunder.history.cluster_state import STARTING
 from sunder.history.generator import NEVER
@@ -98,9 +98,7 @@ class RunningNode(ABC):
     without a docstring are described in the protocols `NodeControl` and `Controlled`, which this class implements.
     """
 
-    mechanisms: ClassVar[Mapping[Signal, str]] = {
-        name: f"SIG{name} to the node's process" for name in get_args(Signal)
-    }
+    mechanisms: ClassVar[Mapping[Signal, str]] = SIGNALS
     keeps_network: bool = True
     """Whether the node keeps its network and its firewall rules when it restarts."""
     reads_assertions = True
@@ -555,8 +553,8 @@ class RunningNode(ABC):
         return None if is_forwarded else await self._table.list_callers()
 
     async def signal(self, name: Signal) -> None:
-        """Sends `KILL`, `STOP`, `CONT` or `TERM` to all processes of the program."""
-        if name in ("KILL", "TERM"):
+        """Sends a signal to all processes of the program."""
+        if name in ENDING_SIGNALS:
             async with self._watching:
                 with contextlib.suppress(NodeProblem):
                     await self._notice_exits(is_last=True)  # the signal must not hide an earlier crash

@@ -120,6 +120,8 @@ class FaultInjector:
                 after: Probe = {"connections broken": broken, "frames lost": lost}
                 now_ns = self.now_ns()
                 return faults.Evidence(broken > 0, MECHANISMS["network"], now_ns, now_ns, {}, after, broken)
+            case _:
+                raise Unsupported(f"the simulator has no mechanism for {faults.tag_of(fault)}")
 
     # Clocks
 

@@ -9,7 +9,7 @@ from typing import ClassVar
 
 from sunder.harness.core.spec.running_world import State
 from sunder.harness.core.spec.transport import Refused, Silence, Transport
-from sunder.harness.worlds.processes import Signal, describe_signal
+from sunder.harness.worlds.processes import SIGNALS, Signal, describe_signal
 from sunder.harness.worlds.simulator.loop import SimLoop
 from sunder.harness.worlds.simulator.network import Network
 from sunder.harness.worlds.simulator.runtime import Build, Machine, SimRuntime
@@ -39,7 +39,7 @@ _PING = b"GET /ping HTTP/1.1\r\nHost: node\r\n\r\n"
 class SimProcess:
     """The process on one simulated machine. Implements sunder.harness.worlds.processes.Controlled."""
 
-    mechanisms: ClassVar[Mapping[Signal, str]] = {
+    mechanisms: ClassVar[Mapping[Signal, str]] = SIGNALS | {
         "KILL": "the process's tasks never run again; the page cache stays",
         "TERM": "the process answers its open requests, closes its log and exits",
         "STOP": "the process is frozen, and handles its pending work in order when it resumes",
@@ -76,9 +76,6 @@ class SimProcess:
         if process is None:
             return
         match name:
-            case "KILL":
-                self.exits.append((self.loop.now_ns, describe_signal("KILL")))
-                self.kill()
             case "TERM":
                 # A paused process receives the signal when it resumes.
                 self.loop.post_ns(self.loop.now_ns, self._terminate, process, gate=process.gate)
@@ -88,6 +85,9 @@ class SimProcess:
                 self.delayed += len(process.gate.backlog)
                 self.machine.resumed_ns = self.loop.now_ns
                 self.loop.release(process.gate)
+            case _:  # the process handles no other signal
+                self.exits.append((self.loop.now_ns, describe_signal(name)))
+                self.kill()
 
     async def launch(self) -> None:
         if self.closed:

@@ -42,10 +42,9 @@ from sunder.nemeses.absences import NOTICE
 from sunder.nemeses.dense import PATIENCE, plan_last_crash
 from sunder.nemeses.draw import choose, log_uniform
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import STARTS, Disruption, FillDisk, Partition, PowerLoss, Restart, Settle, Stop
+from sunder.nemeses.fault import FAMILY, STARTS, Disruption, FillDisk, Partition, Restart, Settle, keeps_away
 from sunder.nemeses.membership import RingFault
-from sunder.nemeses.plan import CRASHES
-from sunder.nemeses.rotation import ARRIVAL, AT_ONCE, SEPARATIONS
+from sunder.nemeses.rotation import ARRIVAL, AT_ONCE
 from sunder.nemeses.schedule import TimedFault
 from sunder.nemeses.target import LEADER, group_of, nodes_in
 from sunder.timeline.operations import MAY_CHANGE_NOTHING
@@ -193,7 +192,7 @@ class DenseRound(Round):
             return False
         [(_, fault)] = absences
         if (
-            fault.family not in (*SEPARATIONS, *CRASHES)
+            not keeps_away(fault)
             or step.fault.destructive
             or (isinstance(fault, Partition) and fault.shape != "isolate")
         ):
@@ -377,6 +376,7 @@ class DenseRound(Round):
         Most faults only take effect if there are requests.
         """
         away, activity = self._effects.list_away(), fault.during if isinstance(fault, AtFailpoint) else None
+        is_slow = isinstance(fault, RingFault) or (keeps_away(fault) and not FAMILY[fault.family].is_prompt)
         if activity == "writes":
             self._bursts.flow(
                 max(BURST_GAP_NS) * self.session.workload.calls_per_operation, away, mix="writes"
@@ -385,9 +385,7 @@ class DenseRound(Round):
             self._bursts.flow(self._election_ns // 3, away, mix="reads")
         elif isinstance(fault, FillDisk) and not self._is_quiet:  # writes must fill the space that is left
             self._bursts.flow(ANSWER_NS, away, mix="writes", at_once=True)
-        elif (
-            isinstance(fault, PowerLoss | Stop | RingFault) and not self._is_quiet
-        ):  # a few writes are enough
+        elif is_slow and not self._is_quiet:  # a few writes are enough
             self._bursts.flow(4 * self._bursts.usual_gap_ns, away, mix="writes", at_once=True)
         elif not self._is_quiet:
             self._bursts.flow(

@@ -6,7 +6,7 @@ nodes; otherwise, the search gives up.
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
@@ -21,6 +21,7 @@ from sunder.harness.explain.values import Pattern
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Operation
 from sunder.history.values import as_mapping
+from sunder.nemeses.harm import Harm
 
 CONTROLS_MAX, CONTROL_NS = 8, 2_000_000_000
 CONTROLS_MIN = 3
@@ -60,7 +61,7 @@ class Ledger:
         """A concurrent write may have replaced this one, but only on a node that had it."""
         self.sees_replacement = len(rivals) <= VALUES_MAX and all(o.f != "delete" for o in rivals)
         """True if the search can recognize every write that may have replaced this one: none is a delete, and they are few enough."""
-        find_cut_ns = partial(find_fault_ns, case, ["power"]) if case.is_partial else None
+        find_cut_ns = partial(find_fault_ns, case, Harm.UNSYNCED_LOST) if case.is_partial else None
         self.holders = {
             node: Files(case.events, self._locate_copies, find_cut_ns) for node in case.traffic.nodes
         }
@@ -176,12 +177,12 @@ def _describe_obstacle(case: Case, write: Operation, required: int) -> str:
     return ILLEGIBLE
 
 
-def find_fault_ns(case: Case, families: Sequence[str], event: Event) -> int:
-    """Returns when a fault of these families next began or ended on the node of an event, or NEVER.
+def find_fault_ns(case: Case, harm: Harm, event: Event) -> int:
+    """Returns when a fault with one of these harms next began or ended on the node of an event, or NEVER.
 
     A node may still write after its power is cut, but no sync completes until its restart.
     """
-    own = (each for each in case.faults if each.family in families and event.node in each.effects)
+    own = (each for each in case.faults if each.harm & harm and event.node in each.effects)
     times = (time for each in own for time in (each.start_ns, each.find_last_ns(event.node)))
     return min((each for each in times if each >= event.at_ns), default=NEVER)
 

@@ -26,7 +26,7 @@ from sunder.harness.worlds.nodes.log_files import lost_at
 from sunder.harness.worlds.nodes.node import ENDED, HEALTH_S, HiddenExits, RunningNode, parse_ended, reason_in
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, VERSION, Program
 from sunder.harness.worlds.nodes.remote import RemoteBroken
-from sunder.harness.worlds.processes import Signal
+from sunder.harness.worlds.processes import ENDING_SIGNALS, Signal
 from sunder.history.alarms import ENDLESS_LOOP, RESTARTED, VANISHED, Exit, Frame, Gap
 from sunder.lockstep import Command
 
@@ -85,7 +85,7 @@ class SimulatedNode(RunningNode):
         return True
 
     async def send(self, name: Signal) -> None:
-        if name in ("KILL", "TERM"):  # the node stays down until the heal
+        if name in ENDING_SIGNALS:  # the node stays down until the heal
             self._restarts.cancel()
         if name == "TERM":
             stop_signal = Signals[f"SIG{self._blueprint.stop_signal}"]

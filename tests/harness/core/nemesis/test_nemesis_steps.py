@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import product
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -17,7 +16,6 @@ from sunder.harness.core.kinds import choose_kind
 from sunder.harness.core.nemesis import nemesis as module
 from sunder.harness.core.nemesis.survivors import Survivors
 from sunder.harness.core.nemesis.targets import UPDATE_EVERY_NS, Targets
-from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.running_world import ON_INJECTED, Unsupported
 from sunder.history.cluster_state import EXITED, STARTING
 from sunder.history.generator import NEVER, SECOND, draws
@@ -26,7 +24,7 @@ from sunder.history.op import BACKUP, ENDED_EARLY, LEFT_OUT, MAINTENANCE, NEMESI
 from sunder.history.recorder import Recorder
 from sunder.nemeses import custom
 from sunder.nemeses import fault as f
-from sunder.nemeses.harm import HARM
+from sunder.nemeses.harm import HARM, Harm
 from sunder.nemeses.schedule import LEFT_STARTING, LOOKAHEAD, TimedFault
 from sunder.nemeses.target import FOLLOWER, LAST, LEADER, RECEIVER, SENDER, VICTIM, nodes_in
 
@@ -435,7 +433,7 @@ def test_a_late_fault_does_not_delay_a_heal_of_the_next_round() -> None:
 
 
 def test_only_a_fault_of_the_user_records_the_harm_that_it_declares(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(CUSTOM_FAULTS, "quota", SimpleNamespace(harm=("slow",)))
+    monkeypatch.setitem(f.FAMILY, "quota", custom.family("quota", "", {}, harm=Harm.SLOW, instant=False))
     w = Scene()
     w.play(QUOTA, END_QUOTA, f.Custom(N1, "unknown"), CUT, HEAL)
     assert [op.meta for op in w.events if op.type == "invoke"] == [

@@ -10,7 +10,7 @@ from sunder.harness.explain.run import fault_spans
 from sunder.harness.results.report import sections
 from sunder.history.op import Header
 from sunder.history.text import parse
-from sunder.nemeses.fault import DISRUPTIONS
+from sunder.nemeses.fault import FAMILY, tag_of
 
 NODES = ("n1", "n2", "n3")
 MS = 1_000_000
@@ -22,7 +22,9 @@ def found(text: str) -> list[fault_spans.FaultSpan]:
 
 
 @pytest.mark.parametrize("arguments", ["", "{}", '{"links":7,"nodes":null,"rates_ppm":[1]}'])
-@pytest.mark.parametrize("fault", DISRUPTIONS["network"] + DISRUPTIONS["clock"] + DISRUPTIONS["kill"])
+@pytest.mark.parametrize(
+    "fault", [tag_of(each) for name in ("network", "clock", "kill") for each in FAMILY[name].faults]
+)
 def test_faults_with_unknown_arguments_keep_their_name(fault: str, arguments: str) -> None:
     (band,) = found(f"nemesis invoke {fault} {arguments}\nnemesis ok {fault}")
     assert (band.fault, band.label, band.effects) == (fault, fault, {})
