@@ -13,7 +13,7 @@ from sunder.checkers.guarantees import CrashGuarantee
 from sunder.checkers.health import deviations, logs, stops
 from sunder.checkers.health.excuses import Cover, Excuses
 from sunder.checkers.health.incidents import Incident, IncidentKind
-from sunder.checkers.health.origins import FATAL_SIGNALS
+from sunder.checkers.health.origins import FATAL_SIGNALS, is_provoked
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -465,6 +465,8 @@ def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
 
 def _is_caused(excuses: Excuses, ended: Exit, alarm: Match | None) -> bool:
     """Whether sunder has ended a process. One that panics while it shuts down or leaves the cluster has crashed."""
+    if is_provoked(ended.cause):
+        return True
     if not ended.cause and not _is_by_own_fault(excuses, ended):
         return False
     if alarm is not None and alarm.kind == "uncaught":

@@ -12,7 +12,7 @@ import msgspec
 from sunder.checkers.health.ends import AT_ONCE_SECONDS
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.incidents import Incident, IncidentKind
-from sunder.checkers.health.origins import FATAL_SIGNALS, identify_bug
+from sunder.checkers.health.origins import FATAL_SIGNALS, identify_bug, is_provoked
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -192,6 +192,8 @@ def _sorted_out(
             # Other disk alarms only report the injected fault, so they need no remark.
             if cover.excuse.declared or alarm.kind != "disk":
                 excepted.append(f"an alarm of {node}, {cover}")
+        elif _answers_signal(history, node, alarm):
+            excepted.append(f"{node} reported the signal that sunder sent: {alarm.text}")
         elif _gave_up_early(history, node, alarm):
             excepted.append(f"{node} exited before the cluster had formed: {alarm.text}")
         else:
@@ -253,6 +255,12 @@ def classify_alarm(alarm: Match) -> Iterator[IncidentKind]:
         yield IncidentKind.PANIC
         if any(map(FILE_ERROR_TEXT.search, (alarm.text, *alarm.trace))):
             yield IncidentKind.QUOTED_FILE_ERROR
+
+
+def _answers_signal(history: History, node: str, alarm: Match) -> bool:
+    """Whether the alarm is the report of a crash that a fault has provoked with a fatal signal."""
+    exits = (each for each in list_exits(history) if each.node == node and is_provoked(each.cause))
+    return alarm.kind == "crash" and any(span_of(alarm).overlaps(Span(e.running_ns, e.at_ns)) for e in exits)
 
 
 def _gave_up_early(history: History, node: str, alarm: Match) -> bool:

@@ -11,7 +11,13 @@ FATAL_SIGNALS = {
     f"exit status {128 + number}": f"SIG{name}"
     for number, name in ((4, "ILL"), (5, "TRAP"), (6, "ABRT"), (7, "BUS"), (8, "FPE"), (11, "SEGV"))
 }
-"""Exits that are crashes even while sunder stops the process, because it sends none of these signals."""
+"""Exits that are crashes even while sunder stops the process, unless a fault has sent such a signal."""
+
+
+def is_provoked(cause: str) -> bool:
+    """Whether the cause of an exit is a fatal signal from sunder. The program then reports a crash, which is no bug."""
+    return cause.endswith((*FATAL_SIGNALS.values(),))
+
 
 ORIGIN_MAX, ERROR_WORDS_MAX = 120, 10
 

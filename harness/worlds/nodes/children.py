@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from sunder.checkers.health.crashes import HELPER_NS
-from sunder.checkers.health.origins import FATAL_SIGNALS
+from sunder.checkers.health.origins import FATAL_SIGNALS, is_provoked
 from sunder.harness.worlds.nodes.process_table import TREE, WRAPPERS
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.processes import describe_signal
@@ -94,7 +94,8 @@ class Children:
         asked_ns = time.monotonic_ns()
         for end in await self.take_ends(first, server, is_dead=is_dead):
             # A child may abort when it sees its parent die, just before it is killed itself.
-            if cause != describe_signal("KILL") and (end.is_fatal if cause else end.is_failure):
+            is_hit = cause == describe_signal("KILL") or is_provoked(cause)
+            if not is_hit and (end.is_fatal if cause else end.is_failure):
                 self.failures.append(
                     Exit(
                         node=self._node,
