@@ -123,12 +123,17 @@ def test_the_controller_needs_the_image_of_the_users_python() -> None:
 TELLS_VERSIONS = """
 import sys, urllib.request, sunder
 
+VALUES = {}
+
 class Client(sunder.Client):
+    def open(self, node):
+        urllib.request.urlopen(f"http://{node.address}:8000/?controller=3.{sys.version_info.minor}").close()
+
     def read(self, key):
-        urllib.request.urlopen(f"http://{self.node.address}:8000/?controller=3.{sys.version_info.minor}").close()
+        return VALUES.get(key)
 
     def write(self, key, value):
-        pass
+        VALUES[key] = value
 
 class Server(sunder.Database):
     client, port = Client, 8000
@@ -145,9 +150,9 @@ class Server(sunder.Database):
 def test_the_controller_has_sunders_python_and_the_nodes_have_the_oldest(tmp_path: Path) -> None:
     (tmp_path / "server.py").write_text(TELLS_VERSIONS)
     command = "run --client server.py --world docker --nodes 1 --nemesis none --time 1s"
-    run(command, 1, at=tmp_path, hide=WITHOUT_ROUTE)  # this database loses every write
+    printed, _ = start(*command.split(), at=tmp_path, hide=WITHOUT_ROUTE).communicate()
     log = (tmp_path / "runs/latest/nodes/n1.log").read_text()
-    assert "Python 3.11." in log and f"controller=3.{sys.version_info.minor} " in log
+    assert "Python 3.11." in log and f"controller=3.{sys.version_info.minor} " in log, printed
 
 
 @pytest.mark.nightly
