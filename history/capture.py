@@ -135,7 +135,7 @@ def pack(encoded: bytes, zero_ns: int) -> bytes:
 
 
 def compress(packed: bytes) -> bytes:
-    """Returns the file for the result of `pack`. Its version is a gzip comment, so that older commits can still read it."""
+    """Returns the file for the result of `pack`. Its version is a gzip comment."""
     return gzip.compress(packed, 1, mtime=0) + blocks.make_comment(b"%d" % versions.CAPTURE.version)
 
 

@@ -492,8 +492,10 @@ class Campaign:
         """Appends a saved attempt to the log if it shows a new failure.
 
         `build` is empty if the attempt ran on the build under test. On another build, a failure counts as new only if
-        no run in the log has shown it, and no fix has ended it.
+        no run in the log has shown it, and no fix has ended it. Another built-in store may fail only because it does not fit.
         """
+        if build and self.plan.repository and self.plan.repository.is_own:
+            return
         known = self._list_known()
         if build:
             runs = (each for each in self.log.records if isinstance(each, Outcome))

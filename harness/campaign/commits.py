@@ -16,6 +16,7 @@ from math import inf
 
 from msgspec.structs import replace
 
+from sunder.harness.campaign import old_stores
 from sunder.harness.campaign.entries import Entry, Run
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import Commit, OnBase, Outcome, Reverted, Trace
@@ -49,6 +50,9 @@ BASE_RUNS_MAX = 5
 
 REVERTS_MAX = 5
 """A campaign repeats at most this many runs of an entry without the commit that has caused it."""
+
+SUSPECTS_MAX = 10
+"""If no built-in store without a failure fits today's harness, this many of its latest commits are reverted one by one."""
 
 
 def choose_run_to_revert(entry: Entry, tried: Iterable[Reverted], seconds_left: float) -> Run | None:
@@ -114,6 +118,7 @@ def on_commit(
     name = " without ".join((f"commit {commit[:8]}", *(each[:8] for each in without)))
     there = {key: checkout.locate(text) for key, text in own.items()}
     is_current = not without and commit.startswith(checkout.repository.revision() or name)
+    is_old_store = checkout.repository.is_own and not is_current
 
     def make(ids: Sequence[AttemptId]) -> Generator[Attempt]:
         if repeater.is_late():
@@ -122,7 +127,8 @@ def on_commit(
         try:
             with checkout.at(commit, without, repeater.is_late) as build:
                 repeater.tell(f"repeating the failure on {name}")
-                yield from repeater.repeat(build, there, ids, "" if is_current else name)
+                with closing(repeater.repeat(build, there, ids, "" if is_current else name)) as attempts:
+                    yield from map(old_stores.explain_error, attempts) if is_old_store else attempts
         except UNUSABLE as problem:
             if not repeater.is_late():
                 if isinstance(problem, BuildFailed):
@@ -189,14 +195,13 @@ class Tracer:
 
         def conclude(entry: Entry) -> Trace:
             has_it = entry.failure.is_among(attempt.failures)
+            said = f"{'fails' if has_it else 'does not fail so'} with the seed of this run"
             return Trace(
                 job=job,
                 failure=entry.failure,
                 on_base="has it" if has_it else "may have it" if entry.is_inherited else None,
                 base_symptoms=tuple(sorted({each.symptom for each in attempt.failures})),
-                builds=(
-                    f"{before.name}: {'fails' if has_it else 'does not fail so'} with the seed of this run",
-                ),
+                builds=(f"{before.name}: {attempt if attempt.outcome == 'error' else said}",),
                 is_complete=has_it,
                 is_one_run=True,
             )
@@ -268,7 +273,14 @@ class Tracer:
             reverted = *self.innocent, *without
             self._series[key] = on_commit(self.repeater, self.own, self.checkout, commit, reverted)
             self._series[key].count_only(self.repeater.failure)
+            if self.checkout.repository.is_own and key != (self.latest,):
+                self._series[key].review = self._review_old_store
         return self._series[key]
+
+    def _review_old_store(self, attempt: Attempt) -> Attempt:
+        today = self._open(self.latest).attempts.values()
+        shown = {failure.symptom for each in today for failure in each.failures}
+        return old_stores.review_attempt(attempt, shown | self.repeater.known)
 
     def _on(self, commit: str, *without: str) -> Series:
         """Returns the attempts that measure a commit, after taking out the commits in `without`."""
@@ -328,6 +340,8 @@ class Tracer:
         # With few attempts per commit, the bisection can go wrong. If it proves nothing, repeat it with more attempts.
         for times in (max(PASSES_MIN, attempts_needed(now.likely)), min(2 * now.times, CHECKPOINTS[-1])):
             if (good := self.base or self._find_good_commit(times)) is None:
+                if self.checkout.repository.is_own and (bad := self._revert_each(times)):
+                    return self.checkout.describe(bad), ""
                 break
             bad = bisect(self.checkout, good, self.latest, partial(self._shows, times), self.repeater.is_late)
             between = "..".join(git("rev-parse", "--short", each) for each in (good, bad or self.latest))
@@ -337,11 +351,31 @@ class Tracer:
         return None, "" if self.repeater.is_late() else between
 
     def _find_good_commit(self, times: int) -> str | None:
-        """Goes 1, 2, 4 and more commits back, until the failure is gone."""
+        """Goes 1, 2, 4 and more commits back, until the failure is gone.
+
+        Often, no commit before a certain one can be tested. So after a jump to such commits, tries those that it has left out.
+        """
         history = self.checkout.git("rev-list", self.latest, "--first-parent", "--", *self.checkout.paths)
         older = history.split()[1:]
-        tried = [*(older[(1 << n) - 1] for n in range(len(older).bit_length())), *older[-1:]]
-        return next((each for each in tried if self._shows(times, each) is False), None)
+        bad, untestable = -1, len(older)
+        for place in (min(1 << n, len(older)) - 1 for n in range((2 * len(older)).bit_length())):
+            if (shows := self._shows(times, older[place])) is False:
+                return older[place]
+            bad, untestable = (place, len(older)) if shows else (bad, min(untestable, place))
+        while (place := (bad + untestable) // 2) > bad:
+            if (shows := self._shows(times, older[place])) is False:
+                return older[place]
+            bad, untestable = (place, untestable) if shows else (bad, place)
+        return None
+
+    def _revert_each(self, times: int) -> str | None:
+        """Looks for the guilty commit without running an old one, so it also finds one that does not fit today's harness."""
+        latest, paths = self.latest, self.checkout.paths
+        for commit in self.checkout.git("rev-list", f"-{SUSPECTS_MAX}", latest, "--", *paths).split():
+            can_revert = self.checkout.hash_code(latest, [*self.innocent, commit])
+            if can_revert and self._on(latest, commit).shows(times) is False and self._is_guilty(commit):
+                return commit
+        return None
 
     def _shows(self, times: int, commit: str) -> bool | None:
         return self._on(commit).shows(times)
@@ -387,6 +421,8 @@ def look_for_reasons(
         jobs = (Job(settings=checkout.adapt_settings(each)).with_folder(runs) for each in later)
         with closing(executor.run_all(islice(jobs, BASE_JOBS_MAX), build, is_late)) as answers:
             for job, answer in answers:
+                if checkout.repository.is_own and old_stores.explain_misfit(answer, known=()):
+                    continue
                 outcome = job.judge(answer)
                 ended += outcome.verdict is not None
                 if not (missing := missing.difference(dict(outcome.failures))):

@@ -7,7 +7,7 @@ only if further jobs are clearly worse on it than on its parent.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field
 from math import log
@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from sunder.harness.campaign import commits
+from sunder.harness.campaign import commits, old_stores
 from sunder.harness.campaign.figures import find_measure, measure_job
 from sunder.harness.campaign.job import Job
 from sunder.harness.campaign.records import Comparison, Outcome, Regression
@@ -24,6 +24,7 @@ from sunder.harness.campaign.repository import UNUSABLE, Checkout, Repository, e
 from sunder.harness.campaign.significance import compare_pairs
 from sunder.harness.campaign.triage import Summary
 from sunder.harness.common import scratch
+from sunder.harness.common.build_command import BuildFailed
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import SEED_MAX, Settings
 from sunder.harness.reproduce.executor import Executor
@@ -46,9 +47,6 @@ CAMPAIGNS_MAX = 3
 """A search that has ended without an answer is repeated until the regression is this many campaigns old."""
 
 SEEDS_APART = 1_000_000_007
-
-OWN_DATABASES = "store", "harness/databases"
-"""The folders of sunder's own repository that are not part of the test."""
 
 
 def list_waiting(s: Summary, repository: Repository, seconds: float) -> list[Regression]:
@@ -83,7 +81,8 @@ def compare(
     ((world, _),) = Counter(each.settings.world for each in worst).most_common(1)
     settings = [each.settings for each in worst if each.settings.world == world]
     commit = commit_of(revision := s.started.revision or "HEAD")
-    search = _Search(regression, settings, checkout, executor, is_late, tell)
+    known = {failure.symptom for each in s.jobs for failure, _ in each.failures}
+    search = _Search(regression, settings, checkout, executor, is_late, tell, known)
     found = search.run(checkout.git("rev-parse", f"{commit}^0"))
     # No commit has the uncommitted changes, and these may be the cause.
     return found if found.is_confirmed or commit == revision else replace(found, is_confirmed=None)
@@ -104,6 +103,8 @@ class _Search:
     executor: Executor
     is_late: Callable[[], bool]
     tell: Callable[[str], None]
+    known: Collection[str] = ()
+    """The symptoms of the campaign's jobs."""
     _values: dict[str, dict[int, float | None]] = field(default_factory=lambda: defaultdict(dict))
     """By the commit and the number of the job. None if the job has not measured the figure."""
     _lines: list[str] = field(default_factory=list[str])
@@ -183,17 +184,11 @@ class _Search:
             regression=self.regression.id, is_confirmed=True, example=self._make_settings(jobs[0])
         )
         if first and self._compare(git("rev-parse", f"{first}~1"), first, PROOF_JOBS).is_worse:
-            return replace(
-                found, commit=self.checkout.describe(first), is_of_test=self._changes_only_test(first)
-            )
+            is_of_test = self.checkout.changes_only_checks(first)
+            return replace(found, commit=self.checkout.describe(first), is_of_test=is_of_test)
         # Without a proof, the bisection may have gone wrong. Only a search that will continue keeps its narrower range.
         between = ends if self.is_late() else (good, bad)
         return replace(found, between="..".join(git("rev-parse", "--short", each) for each in between))
-
-    def _changes_only_test(self, commit: str) -> bool:
-        if self.checkout.repository.build:
-            return self.checkout.changes_only_checks(commit)
-        return not self.checkout.git("diff", "--name-only", f"{commit}~1", commit, "--", *OWN_DATABASES)
 
     def _make_settings(self, job: int) -> Settings:
         turn, place = divmod(job, len(self.settings))
@@ -218,9 +213,14 @@ class _Search:
             settings = [self.checkout.adapt_settings(self._make_settings(each)) for each in jobs]
             tasks = [Job(settings=each).with_folder(runs) for each in settings]
             numbers = {task.folder: job for task, job in zip(tasks, jobs, strict=True)}
-            with closing(self.executor.run_all(tasks, build, self.is_late)) as answers:
-                return {
-                    numbers[task.folder]: measure_job(answer).get(self.regression.measure)
-                    for task, answer in answers
-                    if isinstance(answer, Outcome)
-                }
+            with closing(self.executor.run_all(tasks, build, self.is_late)) as answered:
+                answers = {numbers[task.folder]: answer for task, answer in answered}
+        if self.checkout.repository.is_own:
+            misfits = {job: old_stores.explain_misfit(each, self.known) for job, each in answers.items()}
+            answers = {job: each for job, each in answers.items() if not misfits[job]}
+            if not answers and any(misfits.values()):
+                raise BuildFailed(max(misfits.values()))
+        measure = self.regression.measure
+        return {
+            job: measure_job(each).get(measure) for job, each in answers.items() if isinstance(each, Outcome)
+        }

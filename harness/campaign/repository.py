@@ -1,6 +1,6 @@
 """The git repository of the tested database: builds it, and checks out its commits in a temporary copy.
 
-The user's repository and sunder's own differ only in the fields of `Repository`.
+Of sunder's own repository, only the store is taken from another commit (old_stores.py).
 """
 
 import os
@@ -9,13 +9,14 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Generator, Iterable, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from uuid import uuid4
 
 import msgspec
 from msgspec.structs import replace
 
+from sunder.harness.campaign import old_stores
 from sunder.harness.campaign.records import Commit
 from sunder.harness.common import own_code, scratch, screen
 from sunder.harness.common.build_command import BuildFailed, git, run_build
@@ -62,9 +63,14 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
         """Where the source of a client program is, relative to the root."""
         return str(Path(self.project).parent / CLIENT_FOLDER)
 
+    @property
+    def is_own(self) -> bool:
+        """Whether it is sunder's own, which has the built-in databases."""
+        return not self.build
+
     def covers(self, system: str) -> bool:
         """Whether this repository has the code of a database."""
-        return (system in OWN_SYSTEMS) != bool(self.build)
+        return (system in OWN_SYSTEMS) == self.is_own
 
     def with_checks(self, files: Iterable[Path]) -> Repository:
         """Returns the repository with `checks` set to these files and to the source files of the client program.
@@ -128,9 +134,7 @@ class Repository(msgspec.Struct, frozen=True, kw_only=True):
 
 def find_own_repository() -> Repository | None:
     """Returns sunder's own repository, which has the built-in databases, unless sunder does not run from a checkout."""
-    # Tests and texts cannot cause a failure, and often conflict when a commit is taken out.
-    own = Repository(root=own_code.TOP, paths=(".", ":!tests", ":!*.md"), checks=("checkers",))
-    return own if own_code.is_checkout() else None
+    return Repository(root=own_code.TOP, paths=(old_stores.FOLDER,)) if own_code.is_checkout() else None
 
 
 def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:
@@ -177,7 +181,7 @@ class Checkout:
 
     def locate(self, word: str) -> str:
         """Returns a word of a command line for use in the copy. A path into the user's repository then leads into the copy."""
-        if not self.repository.build:
+        if self.repository.is_own:
             return word
         # Don't follow the last link, because some build tools link their results into the repository.
         path = Path(word).parent.resolve() / Path(word).name if os.path.exists(word) else word
@@ -203,14 +207,13 @@ class Checkout:
             Path(self.locate(".")).mkdir(parents=True, exist_ok=True)
             self.has_built = True
             self._build(lent, is_late)
-            yield Build(
-                variables={}
-                if self.repository.build
-                else {"PYTHONPATH": own_code.make_python_path(self.copy)},
-                plugins=tuple(map(self.locate, plugins.list_plugins())),
-                folder=self.locate("."),
-                stamp=uuid4().hex,
-            )
+            with old_stores.copy_store(self.copy) if self.repository.is_own else nullcontext() as variables:
+                yield Build(
+                    variables=variables or {},
+                    plugins=tuple(map(self.locate, plugins.list_plugins())),
+                    folder=self.locate("."),
+                    stamp=uuid4().hex,
+                )
         finally:
             # Python would keep the bytecode of a file that the next commit rewrites in the same second, with the same size.
             time.sleep(max(0, int(written) + 1 + FILE_CLOCK_LAG_S - time.time()))

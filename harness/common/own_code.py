@@ -54,9 +54,3 @@ def copy_folder(source: Path, destination: Path, without: Sequence[str] = ()) ->
         raise MachineProblem(
             f"cannot copy the code of sunder ({why}): free some space, or set TMPDIR to another folder"
         ) from None
-
-
-def make_python_path(checkout: Path) -> str:
-    """Returns the PYTHONPATH with which Python imports sunder from a checkout of any commit."""
-    # The package is in `src`, or at the top of an older commit.
-    return str(checkout / "src" if (checkout / "src/sunder/__init__.py").is_file() else checkout)

@@ -42,10 +42,7 @@ class Failure(msgspec.Struct, frozen=True, omit_defaults=True):
     old_origin: str = ""
     """The origin under which an earlier release has filed it, if that was another one."""
     log_lines: tuple[str, ...] = msgspec.field(default=(), name="marks")
-    """Templates of log lines that distinguish this failure from others with the same symptom. Only a campaign finds them.
-
-    Their stored name is fixed, because the search for a guilty commit sends failures to any commit of sunder.
-    """
+    """Templates of log lines that distinguish this failure from others with the same symptom. Only a campaign finds them."""
 
     @classmethod
     def of(cls, system: str, anomaly: Anomaly) -> Failure:

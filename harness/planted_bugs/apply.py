@@ -16,7 +16,7 @@ PACKAGES = ("store", "timeline", "workloads")
 """The packages that are copied. Planted bugs may change only these."""
 
 VARIABLE = "SUNDER_VARIANT"
-"""The environment variable that holds the path to the modified copy of the store."""
+"""The environment variable that holds the path to the modified copy of the store, or to the store of another commit."""
 
 MANIFEST = "variant.json"
 
@@ -147,12 +147,12 @@ def command(*words: str) -> list[str]:
 
 
 def current(environment: Mapping[str, str] | None = None) -> Variant | None:
-    """Returns the modified copy of the store that this process should use, or None if it should use the original.
+    """Returns the copy of the store with a planted bug that this process should use, or None if no bug is planted.
 
     Raises AssertionError if the process has imported other code.
     """
     directory = (os.environ if environment is None else environment).get(VARIABLE)
-    if not directory:
+    if not (directory and Path(directory, MANIFEST).exists()):
         return None
     variant = msgspec.json.decode((Path(directory) / MANIFEST).read_bytes(), type=Variant)
     from sunder import store, workloads

@@ -29,7 +29,7 @@ from sunder.harness.reproduce.attempt_ids import (
 from sunder.harness.reproduce.changes import find_common_ns
 from sunder.harness.reproduce.executor import Build, Executor, NoAnswer, Task
 from sunder.harness.reproduce.ineffective import find_ineffective_faults, had_nothing_to_lose
-from sunder.harness.reproduce.migrations import migrate_attempt, pack_id
+from sunder.harness.reproduce.migrations import migrate_attempt
 from sunder.harness.reproduce.other_failures import OtherFailures, save_attempt
 from sunder.harness.results import run_folder
 from sunder.history.generator import MS
@@ -222,14 +222,12 @@ class Maker(msgspec.Struct, frozen=True):
 
 
 class Repeat(Task, frozen=True, kw_only=True):
-    """Makes one attempt to repeat a failure of the run in `folder`. Its answer is for `decode_attempt`."""
+    """Makes one attempt to repeat a failure of the run in `folder`."""
 
-    answer = dict[str, Any]
+    answer = Attempt
 
     failure: Failure
     id: AttemptId
-    number: int = 0
-    """Only older commits of sunder read this, in the search for a guilty commit of the built-in store."""
     own: dict[str, str]
     """The settings that only the user may choose, such as hosts, as text."""
     known: frozenset[str] = frozenset()
@@ -244,13 +242,13 @@ class Repeat(Task, frozen=True, kw_only=True):
     def __str__(self) -> str:
         return str(self.id)
 
-    def run(self) -> dict[str, Any]:
+    def run(self) -> Attempt:
         maker = _prepare(self.folder, self.failure, tuple(self.own.items()))
         attempt, result = maker.make(self.id)
         known = {*self.known, *(each.symptom for each in maker.original.failures)}
         others = OtherFailures(Path(self.folder), known)
         folder = attempt.folder or others.keep(result, maker.runner.replay.settings)
-        return msgspec.to_builtins(replace(attempt, folder=folder))
+        return replace(attempt, folder=folder)
 
 
 @lru_cache(maxsize=1)
@@ -299,7 +297,6 @@ class Repeater(msgspec.Struct, frozen=True):
                 folder=folder,
                 failure=self.failure,
                 id=each,
-                number=pack_id(each),
                 own=dict(own),
                 known=frozenset(known),
             )
@@ -308,9 +305,9 @@ class Repeater(msgspec.Struct, frozen=True):
         with closing(self.executor.run_all(tasks, build, self.is_late)) as answers:
             for task, answer in answers:
                 if not isinstance(answer, NoAnswer):
-                    if (attempt := decode_attempt(answer)).folder:
-                        known.update(each.symptom for each in attempt.failures)
-                        self.notice(self.run / attempt.folder, name)
-                    yield attempt
+                    if answer.folder:
+                        known.update(each.symptom for each in answer.failures)
+                        self.notice(self.run / answer.folder, name)
+                    yield answer
                 elif answer.cause != "stopped":
                     yield Attempt(task.id, "error", answer.message)

@@ -6,7 +6,6 @@ If the process dies or hangs, only its task is affected.
 
 from sunder.harness.common import startup
 
-# A worker may run another commit of sunder, so all commits must start it by the name of this module.
 if __name__ == "__main__":
     startup.begin(garbage_objects=200_000)  # with Python's default, collections slow short runs down
 

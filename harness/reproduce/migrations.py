@@ -1,4 +1,4 @@
-"""Converts the attempts of earlier releases. They come from a run folder, or from a worker that runs an older commit."""
+"""Converts the attempts that earlier releases have saved in a run folder."""
 
 from typing import Any
 
@@ -28,16 +28,3 @@ def _unpack_id(number: int) -> AttemptId:
         return Variation(-number) if number else ORIGINAL
     thousands, rest = divmod(number, _BRANCHES_MAX)
     return Branch(rest, thousands - 1) if thousands else NewSeed(rest)
-
-
-def pack_id(attempt: AttemptId) -> int:
-    """Returns the integer by which older commits know an attempt."""
-    match attempt:
-        case NewSeed(number):
-            return number
-        case Variation(number):
-            return -number
-        case Branch(number, pinned_ms):
-            return _BRANCHES_MAX * (pinned_ms + 1) + number
-        case _:
-            return 0

@@ -88,6 +88,8 @@ class Series:
     """The fingerprints or symptoms of other bugs. An attempt that shows only these has no verdict."""
     passes_despite: Callable[[Attempt], bool] = lambda attempt: False
     """Whether such an attempt has passed after all, because the other bugs cannot have hidden the failure."""
+    review: Callable[[Attempt], Attempt] = lambda attempt: attempt
+    """Has the last word on the outcome of each attempt."""
     identity: object = None
     """Is saved with the attempts, so that a later command can compare its build with this one (campaign/hashes.py)."""
 
@@ -264,7 +266,7 @@ class Series:
             attempt = replace(
                 attempt, outcome="passed" if self.passes_despite(attempt) else "unknown", message=message
             )
-        self.attempts[attempt.id] = attempt
+        self.attempts[attempt.id] = attempt = self.review(attempt)
         return attempt
 
     def _save(self, attempt: Attempt) -> None:

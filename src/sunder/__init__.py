@@ -100,7 +100,7 @@ if TYPE_CHECKING:
 if os.path.islink(_store := os.path.join(__path__[0], "store")) or not os.path.isdir(_store):
     __path__.insert(0, os.path.dirname(os.path.dirname(__path__[0])))
 
-# With a planted bug, some parts must be imported from a changed copy (harness/planted_bugs/apply.py).
+# For a planted bug or the store of another commit, some parts are imported from a copy (harness/planted_bugs/apply.py).
 if "SUNDER_VARIANT" in os.environ:
     __path__.insert(0, os.environ["SUNDER_VARIANT"])
 

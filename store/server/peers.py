@@ -17,9 +17,9 @@ import msgspec
 from ..api import format_traceback
 from ..config import Config
 from ..metrics import Metrics
+from ..terms import Terms, terms_of
 from . import tls
 from .limited_log import LimitedLog
-from ..terms import Terms, terms_of
 
 HELLO_BYTES_MAX = 4_096
 HELLO_SECONDS_MAX = 5.0

@@ -14,9 +14,9 @@ from ..api import format_traceback
 from ..changes import RecentSteps
 from ..config import Config
 from ..invariants import Invariant
+from ..steps import Step
 from .disk import RealDisk
 from .peers import RealNetwork
-from ..steps import Step
 
 HALTED = 74
 """Exit status after a disk failure (EX_IOERR in sysexits.h)."""

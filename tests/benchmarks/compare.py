@@ -20,8 +20,6 @@ from tempfile import TemporaryDirectory
 import uvloop
 from bench_http import PATIENT, NodeProcesses, measure, requests, scattered
 
-from sunder.harness.common.own_code import make_python_path
-
 ROOT = Path(__file__).parents[2]
 BASELINE = Path(__file__).with_name("baseline")
 TURNS = 5
@@ -39,14 +37,13 @@ class Revision:
     """The files of one revision."""
 
     def __init__(self, folder: Path) -> None:
+        code = folder / "src" if (folder / "src").is_dir() else folder  # the baseline has no `src`
         # Without PYTHONSAFEPATH, Python would prefer the code in the current directory.
-        self._environment = {**os.environ, "PYTHONPATH": make_python_path(folder), "PYTHONSAFEPATH": "1"}
-        # Before 21 December 2026, the parts of sunder were top-level packages.
-        self._one_package = Path(make_python_path(folder), "sunder").exists()
+        self._environment = {**os.environ, "PYTHONPATH": str(code), "PYTHONSAFEPATH": "1"}
 
     def cpu_ms(self, arguments: str, folder: str) -> float:
         """Runs a command of sunder in this folder. Returns its CPU time."""
-        command = [sys.executable, "-m", "sunder" if self._one_package else "harness", *arguments.split()]
+        command = [sys.executable, "-m", "sunder", *arguments.split()]
         before = os.times()
         subprocess.run(command, cwd=folder, env=self._environment, capture_output=True, check=True)
         after = os.times()
@@ -57,7 +54,7 @@ class Revision:
     def ring(self, directory: Path) -> NodeProcesses:
         directory.mkdir()
         ring = NodeProcesses(directory, **PATIENT)
-        ring.module, ring.environment = "sunder.store" if self._one_package else "store", self._environment
+        ring.environment = self._environment
         return ring
 
 

@@ -13,9 +13,7 @@ from building import program_of
 from commands import python
 from unpublished import HUNT, needs_hunt, traces, traces_in
 
-from sunder.harness.campaign.repository import Checkout, Repository
 from sunder.harness.common import own_code
-from sunder.harness.common.build_command import git
 from sunder.harness.databases.dynamo.database import Dynamo
 from sunder.harness.worlds.nodes.program import CODE
 from sunder.store import versions
@@ -40,27 +38,6 @@ def test_a_script_in_the_folder_above_a_clone_imports_the_package(tmp_path: Path
     (tmp_path / "sunder").symlink_to(TOP)
     done = python("-c", "import sunder.store; print(sunder.run.__name__)", at=tmp_path, PYTHONPATH="")
     assert done.stdout == "run\n", done.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("package", ["src/sunder", "sunder"])
-def test_the_search_for_a_guilty_commit_runs_the_code_of_each_commit(package: str, tmp_path: Path) -> None:
-    """Old commits have the package at the top. The sources have one size, so Python could take old bytecode for new."""
-    root, copy = tmp_path / "repository", tmp_path / "copy"
-    for folder in (root / package, copy):
-        folder.mkdir(parents=True)
-    for name in ("old", "new"):
-        (root / package / "__init__.py").write_text(f"print('{name}')")
-        for words in ("init", "add .", f"-c user.name=A -c user.email=a@example.org commit -m {name}"):
-            git(root, *words.split())
-    checkout, printed = Checkout(Repository(root=root), copy), ""
-    (copy / "src/sunder/__pycache__").mkdir(parents=True)  # git leaves such a folder behind
-    for commit in git(root, "rev-list", "HEAD").split():
-        with checkout.at(commit, (), lambda: False) as build:
-            printed += python(
-                "-c", "import sunder", at=tmp_path, PYTHONDONTWRITEBYTECODE="", **build.variables
-            ).stdout
-    assert printed == "new\nold\n"
 
 
 def test_a_node_runs_its_own_copy_of_the_store_although_sunder_is_installed(tmp_path: Path) -> None:

@@ -117,7 +117,7 @@ class Cluster:
 
         Raises MachineProblem if there has been no usable worker for too long.
         """
-        if build.variables or build.stamp in self._local:  # the variables choose another commit of sunder
+        if build.variables or build.stamp in self._local:  # the variables choose another store
             return None
         if time.monotonic() - self._listed >= LIST_SECONDS:
             self._update()

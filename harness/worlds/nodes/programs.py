@@ -31,7 +31,6 @@ from sunder.harness.worlds.nodes.program import (
 )
 from sunder.harness.worlds.nodes.transport import answers_http
 
-
 RELEASES = f"{HOME}/releases"
 """The folder on every node that contains copies of the user's unpacked releases. Each copy has a number as its name."""
 

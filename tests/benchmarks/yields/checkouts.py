@@ -12,8 +12,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from sunder.harness.common.own_code import make_python_path
-
 HERE = Path(__file__).absolute().parent
 TOP, RAFT = HERE.parents[2], HERE.parent / "raft"
 
@@ -97,7 +95,7 @@ class Side(NamedTuple):
     """Changes with the code, and with the Raft store."""
 
     def make_environment(self, **variables: str) -> dict[str, str]:
-        return {**os.environ, "PYTHONPATH": make_python_path(self.code), **variables}
+        return {**os.environ, "PYTHONPATH": str(self.code / "src"), **variables}
 
 
 def apply_edit(edit: Edit, old: str) -> str:
@@ -118,11 +116,7 @@ def copy_checkout(checkout: Path, code: Path, edits: Sequence[Edit]) -> Side:
     for edit in edits:
         file = code / edit.file
         file.write_text(apply_edit(edit, file.read_text("utf-8") if file.exists() else ""), "utf-8")
-    product = (
-        file
-        for part in Path(make_python_path(code), "sunder").iterdir()
-        for file in (part, *part.glob("**/*"))
-    )
+    product = (file for part in (code / "src/sunder").iterdir() for file in (part, *part.glob("**/*")))
     digest = _hash_files([*sorted(product), *(RAFT / each for each in _list_files(RAFT))])
     return Side(code.parent.name, code.parent, code, digest)
 

@@ -445,5 +445,6 @@ def test_a_trace_lists_the_rates_that_were_measured(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(commits, "on_commit", on_commit)
     monkeypatch.setattr(Tracer, "_search", search)
     repeater = SimpleNamespace(failure=LOST, is_late=lambda: False)
-    [build] = Tracer(cast("Any", repeater), {}, cast("Any", None), "latest").trace("job", ()).builds
+    checkout = SimpleNamespace(repository=Repository(root=Path(), build="make"))
+    [build] = Tracer(cast("Any", repeater), {}, cast("Any", checkout), "latest").trace("job", ()).builds
     assert "failed in" in build and ("random choices" in build) == has_pins

@@ -305,8 +305,7 @@ def test_an_attempt_has_time_for_its_run_and_a_control_with_their_recovery() -> 
 
 
 @pytest.mark.parametrize("name", [{"number": 0}, {"id": msgspec.to_builtins(ORIGINAL)}])
-def test_the_failure_that_an_older_commit_answers_gets_its_category(name: dict[str, object]) -> None:
-    """Otherwise that commit would seem good, and the search would blame a later one."""
+def test_the_failure_that_an_earlier_release_has_saved_gets_its_category(name: dict[str, object]) -> None:
     failure = {"system": "dynamo", "checker": "lost_writes", "kind": "clobbered"}
     attempt = decode_attempt({**name, "outcome": "failed", "failures": [failure]})
     assert [each.category for each in attempt.failures] == [Category.LOSS]

@@ -22,7 +22,6 @@ from sunder.harness.reproduce.attempt_ids import (
 from sunder.harness.reproduce.attempts import Attempt, Outcome
 from sunder.harness.reproduce.comparison import Comparison
 from sunder.harness.reproduce.confidence import Rate, attempts_needed
-from sunder.harness.reproduce.migrations import pack_id
 from sunder.harness.reproduce.old_failures import Others
 from sunder.harness.reproduce.series import (
     Series,
@@ -272,10 +271,6 @@ def test_the_attempts_of_an_earlier_release_are_read(tmp_path: Path) -> None:
     (tmp_path / "attempts.jsonl").write_text("\n".join(lines))
     expected = {each: Attempt(each, "failed", "gone", (LOST,), messages=("gone",)) for each in IDS.values()}
     assert read_series(tmp_path, "")[""].attempts == expected
-
-
-def test_an_older_commit_gets_the_integers_that_it_knows() -> None:
-    assert [*map(pack_id, IDS.values())] == [*IDS]
 
 
 def test_a_series_continues_its_own_attempts_and_the_oldest_failing_one_is_the_baseline(
