@@ -25,9 +25,15 @@ def test_modules_load_from_the_paths_that_git_and_debuggers_know() -> None:
     assert versions.__file__ == str(TOP / "store" / "versions.py")
 
 
+def test_the_store_imports_itself_only_relatively() -> None:
+    """Otherwise, an editor sees each class in its circles of imports twice (docs/decisions/one-package.md)."""
+    absolute = re.compile(r"^ *(from|import) sunder\b", re.MULTILINE)
+    assert [file for file in (TOP / "store").rglob("*.py") if absolute.search(file.read_text())] == []
+
+
 def test_the_build_and_the_type_check_have_each_part_that_has_a_link() -> None:
     tools, parts = tomllib.loads((TOP / "pyproject.toml").read_text())["tool"], own_code.list_parts()
-    assert tools["pyright"]["include"] == ["src/sunder", *parts]
+    assert tools["pyright"]["include"] == ["src/sunder", *(f"src/sunder/{part}" for part in parts)]
     build = tools["hatch"]["build"]
     folders = {part: f"sunder/{part}" for part in (*parts, "docs", "examples")}
     assert build["targets"]["wheel"]["sources"] == {"src/sunder": "sunder", **folders}
