@@ -3,6 +3,8 @@
 Each function returns a new graph, which the caller may change. Explanations use this module, but no checker does.
 """
 
+from __future__ import annotations  # `inspect.signature` would fail, because networkx has no generic classes
+
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 

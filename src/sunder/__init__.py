@@ -15,6 +15,8 @@
 Wrong arguments raise `sunder.UsageError`, whose message says what to do.
 """
 
+from __future__ import annotations  # `inspect.signature` would evaluate names that are imported only later
+
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module

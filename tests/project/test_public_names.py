@@ -88,3 +88,9 @@ def test_examples_and_pages_import_only_public_names() -> None:
         for name in find_private_imports(file.read_text("utf-8"))
     }
     assert found - EXCEPTIONS == set(), "import a name from docs/reference/api.md, or add this one there"
+
+
+def test_each_public_function_shows_its_signature():
+    functions = filter(inspect.isfunction, (getattr(sunder, name) for name in sunder.__all__))
+    parameters = {each.__name__: inspect.signature(each).parameters for each in functions}
+    assert "test" in parameters["run"] and "history" in parameters["version_graph"]
