@@ -22,6 +22,7 @@ from sunder.harness.common import own_code, scratch, screen
 from sunder.harness.common.build_command import BuildFailed, git, run_build
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.secret_names import is_env_file
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.common.yaml_text import read_text
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.project.database import OF_ONE_NODE
@@ -150,7 +151,7 @@ def find_repository(file: Path, build: str, code: Iterable[str]) -> Repository:
     if not (found and git(root, "--literal-pathspecs", "ls-files", "--", str(file), check=False)):
         raise UsageError(
             f"{file.name} has a build command, which runs only if the file belongs to the git repository that you are in: "
-            f"read the command, then `git add {file.name}`"
+            f"read the command, then `{sh(t'git add {file.name}')}`"
         )
     if not any(Path(word).resolve().is_relative_to(root) for text in code for word in text.split()[-1:]):
         raise UsageError(

@@ -8,7 +8,6 @@ import base64
 import csv
 import hashlib
 import io
-import shlex
 import sys
 from importlib import metadata
 from pathlib import Path
@@ -17,6 +16,7 @@ from zipfile import ZIP_DEFLATED, ZipFile
 from sunder.harness.common import own_code
 from sunder.harness.common.build_command import run_build
 from sunder.harness.common.packages import DISTRIBUTION
+from sunder.harness.common.shell_commands import sh
 
 WHEELS = "sunder_db-*.whl"
 
@@ -36,9 +36,7 @@ def pack_sunder(folder: Path) -> Path:
 
 def make_wheel_command(folder: Path) -> str:
     """Returns the command that builds sunder's checkout. It downloads the build backend."""
-    return shlex.join(
-        [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "-w", str(folder), str(own_code.TOP)]
-    )
+    return sh(t"{sys.executable} -m pip wheel -q --no-deps -w {folder} {own_code.TOP}")
 
 
 def _repack(installed: metadata.Distribution, folder: Path) -> None:

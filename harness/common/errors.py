@@ -2,10 +2,10 @@
 
 import errno
 import os
-import shlex
 from collections.abc import Iterable
 from pathlib import Path
 
+from sunder.harness.common.shell_commands import sh
 from sunder.history.durations import duration_seconds
 
 CUTOFF = 0.6
@@ -74,7 +74,8 @@ def advise_on_access(path: Path, otherwise: str) -> str:
     owners = {each: each.lstat().st_uid for each in (real, *real.parents) if os.path.lexists(each)}
     for each, owner in owners.items():
         if owner == 0 != os.geteuid() == owners.get(each.parent) and not os.path.ismount(each):
-            return f"it belongs to root, so run `sudo chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(str(each))}`"
+            command = sh(t"sudo chown -R {os.geteuid()}:{os.getegid()} {each}")
+            return f"it belongs to root, so run `{command}`"
     return otherwise
 
 

@@ -4,8 +4,9 @@ No command names sunder itself: it is on no index, and the current folder is usu
 """
 
 import re
-import shlex
 import sys
+
+from sunder.harness.common.shell_commands import sh
 
 DISTRIBUTION = "sunder-db"
 
@@ -27,4 +28,4 @@ def make_install_command(*packages: str, extra: str = "") -> str:
     The `pip` on the PATH may belong to another Python, as after `uv tool install`. sunder's own always has one.
     """
     wanted = [*packages, *(list_requirements(extra) if extra else ())]
-    return shlex.join([sys.executable, "-m", "pip", "install", *wanted])
+    return sh(t"{sys.executable} -m pip install {wanted}")

@@ -9,6 +9,7 @@ from typing import Any
 from sunder.harness.common import screen
 from sunder.harness.common.build_command import run_build
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.project import place
@@ -41,7 +42,7 @@ def find_project(
         elif not (explicit or place.is_trusted(path)):
             raise UsageError(
                 f"{project} runs commands, and you have not used it on this machine yet: if you trust it, run `sunder try` "
-                f"once, or add --plugin {project}"
+                f"once, or add {sh(t'--plugin {project}')}"
             )
         return project
     return None

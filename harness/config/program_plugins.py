@@ -1,12 +1,12 @@
 """Makes a plugin from a client in another language: `./client`, `node client.js`, or `image:NAME`."""
 
 import re
-import shlex
 import sys
 from functools import cache
 from pathlib import Path
 from types import ModuleType
 
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.client_programs.client import ClientProgram, resolve_paths, split_command
 
 IMAGE = "image:"
@@ -28,9 +28,8 @@ def make_absolute(program: str, folder: Path) -> str:
     """Returns a command that starts the same program in every directory."""
     if program.startswith(IMAGE):
         return program
-    return shlex.join(
-        resolve_paths([program] if (folder / program).is_file() else split_command(program), folder)
-    )
+    words = resolve_paths([program] if (folder / program).is_file() else split_command(program), folder)
+    return sh(t"{words}")
 
 
 def make_relative(program: str, here: Path) -> str:
@@ -38,7 +37,8 @@ def make_relative(program: str, here: Path) -> str:
     if program.startswith(IMAGE):
         return program
     words = split_command(program)
-    return shlex.join(f"./{Path(w).relative_to(here)}" if Path(w).is_relative_to(here) else w for w in words)
+    words = [f"./{Path(w).relative_to(here)}" if Path(w).is_relative_to(here) else w for w in words]
+    return sh(t"{words}")
 
 
 def list_files(program: str) -> list[Path]:

@@ -3,7 +3,6 @@
 import ctypes
 import os
 import re
-import shlex
 import shutil
 import signal
 import socket
@@ -18,6 +17,7 @@ from typing import Literal
 from sunder.harness.common import own_processes, scratch, screen
 from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.packages import make_install_command
+from sunder.harness.common.shell_commands import sh
 from sunder.lockstep import NAME_BYTES_MAX, Inspection, Program, Stop
 from sunder.machine.failpoints.functions import list_sections
 from sunder.machine.syscalls import Call
@@ -124,7 +124,7 @@ def read_stacks(program: Program, folder: Path) -> str:
     if done.returncode:
         reason = (done.stderr.strip().splitlines() or ["no message"])[0]
         raise UsageError(
-            f"{tool} could not read the stacks ({reason}): run `{shlex.join([tool, *words])}` to see why"
+            f"{tool} could not read the stacks ({reason}): run `{sh(t'{tool} {words}')}` to see why"
         )
     return done.stdout.replace("(dlv) ", "").rstrip()
 
@@ -292,7 +292,7 @@ class Request:
             f"{program.name} (process {program.pid}) on {wanted.node} is stopped {self.moment}{where}"
         )
         for each in stop.programs if self.keeps_cores else ():
-            screen.out(shlex.join(open_core(find_language(each), self._find_core(each))))
+            screen.out(sh(t"{open_core(find_language(each), self._find_core(each))}"))
         if self.prints_stacks:
             screen.lines(read_stacks(program, self._find_core(program)))
         if not self.is_live:

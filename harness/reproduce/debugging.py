@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from sunder.harness.common import masking, scratch, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core import execution
 from sunder.harness.core.spec.test import Test
 from sunder.harness.explain.decisive import PARTIAL
@@ -40,7 +41,7 @@ def prepare(replay: Replay) -> Test:
     if not (source.folder and (is_lockstep or test.world.simulated)):
         raise UsageError(
             "a debugger needs a run that repeats exactly: give the folder of a run in lockstep, "
-            f"such as one of `sunder replay {source.name} --world lockstep`"
+            f"such as one of `{sh(t'sunder replay {source.name} --world lockstep')}`"
         )
     return test
 

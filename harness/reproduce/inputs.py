@@ -4,7 +4,6 @@ There are two steps, and each returns a finished value. `read` parses the files,
 `plan_replay` adds the user's choices, and returns a `Replay`: what to run now, and in which world.
 """
 
-import shlex
 from collections.abc import Mapping
 from functools import cached_property
 from itertools import chain
@@ -16,6 +15,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.loading import choose_system
@@ -105,8 +105,9 @@ class Input(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         Raises UsageError if the original run shows no such failure.
         """
         if self.result is None:
+            replay = sh(t"sunder replay {self.name}")
             raise UsageError(
-                f"{self.name} does not say which failure to look for: run it with `sunder replay {self.name}`, or give a run folder"
+                f"{self.name} does not say which failure to look for: run it with `{replay}`, or give a run folder"
             )
         if not (known := [each for each in self.list_failures() if each.select(self.anomalies)]):
             raise UsageError(
@@ -349,7 +350,7 @@ def _with_code(run: run_folder.SavedRun, problem: UsageError) -> UsageError:
             more = others and f". Also read {others} in that folder, and save them next to it without .txt"
             lacking = f". Ask the sender for {', '.join(run.not_copied)}" if run.not_copied else ""
             return UsageError(
-                f"{run.folder} needs the code in {copy}: read it, save it as {shlex.quote(name)}, and add --plugin {shlex.quote(name)}"
+                f"{run.folder} needs the code in {copy}: read it, save it as {sh(t'{name}')}, and add --plugin {sh(t'{name}')}"
                 + limits.short(more + lacking, 1000)
             )
     if missing := plugins.missing(run.plugins):

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from importlib.util import find_spec
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.packages import make_install_command
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.objects import world_settings
@@ -36,7 +36,7 @@ def after_failure(
 ) -> dict[str, Step]:
     """Returns the steps after a red run by their names, the next one first. `environment` is that of its folder."""
     commands = {name: make_command(name, folder, settings) for name in ("shrink", "replay", "explain")}
-    commands["capsule"] = f"sunder capsule {shlex.quote(shorten_path(folder))}"
+    commands["capsule"] = sh(t"sunder capsule {shorten_path(folder)}")
     if other := find_world(settings.world).confirmed_in:
         commands["confirm"] = f"{make_command('replay', folder, settings, other)} --world {other} --times 3"
     first = (
@@ -55,7 +55,7 @@ def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
     debug = make_command("debug", folder, run.settings) + loading(run.plugins)
 
     def debug_at(node: str, at_ns: int) -> str:
-        return f"{debug} " + shlex.quote(f"{node}@{clock(max(0, at_ns)).replace(' ', '')}")
+        return sh(t"{debug:raw} {node}@{clock(max(0, at_ns)).replace(' ', '')}")
 
     if node and (world.has_debugger or world.simulated) and _is_default(run, focus.anomaly):
         steps.append(Step("Stop at the decisive event", debug))
@@ -69,7 +69,7 @@ def look_closer(run: run_folder.SavedRun, focus: Focus) -> list[Step]:
                     Step(f"Copy the files of {place} {word} its loss", f"{debug_at(place, ns)} --files")
                 )
     if (folder / run_files.CAPTURE).is_file():
-        command = f"sunder report {shlex.quote(shorten_path(folder))} --pcap traffic.pcap"
+        command = sh(t"sunder report {shorten_path(folder)} --pcap traffic.pcap")
         steps.append(Step("Get all messages as a file for Wireshark", command))
     return steps
 
@@ -87,7 +87,7 @@ def complete_explain(run: run_folder.SavedRun) -> str:
     missing, project = loading(run.plugins), plugins.find_file()
     is_unused = project and not plugins.is_trusted(project) and not plugins.words()
     if is_unused and plugins.FILE in (Path(each).name for each in run.plugins):
-        missing += f" --plugin {shlex.quote(os.path.relpath(str(project)))}"
+        missing += sh(t" --plugin {os.path.relpath(str(project))}")
     if not (missing or run.settings.withheld):
         return ""
     return make_command("explain", run.folder, run.settings) + missing
@@ -101,13 +101,13 @@ def make_command(name: str, folder: Path | str, settings: Settings, world: str |
     """
     words = ["sunder", name, shorten_path(folder), *plugins.words()]
     if name == "explain" and not find_world(settings.world).deterministic:  # it cannot repeat such a run
-        return shlex.join(words)
+        return sh(t"{words}")
     own, withheld = configuration.own_settings(settings), dict(settings.withheld)
     if world:
         needed = ("options", *world_settings(WORLDS[world]))
         own = {key: each for key, each in own.items() if key in needed}
         withheld = {key: each for key, each in withheld.items() if key in needed}
-    command = shlex.join([*words, *configuration.own_flags(own)])
+    command = sh(t"{[*words, *configuration.own_flags(own)]}")
     # If the settings come from a file, the user must fill in each path and host.
     return " ".join([*run_folder.chosen_variables(settings), command, *configuration.placeholders(withheld)])
 
@@ -119,7 +119,7 @@ def loading(recorded: Iterable[str]) -> str:
     command or an image. So everything but a plain name becomes a placeholder.
     """
     names = (name if re.fullmatch(r"[\w.+-]+", name) else "FILE" for name in plugins.missing(recorded))
-    return "".join(f" --plugin {shlex.quote(name)}" for name in names)
+    return "".join(sh(t" --plugin {name}") for name in names)
 
 
 def test_commands(test: Path | str) -> Iterator[tuple[str, str]]:
@@ -131,7 +131,7 @@ def test_commands(test: Path | str) -> Iterator[tuple[str, str]]:
             yield "first", make_install_command(extra="test")
     elif find_spec("pytest") is None:
         yield "first", make_install_command("pytest")
-    yield "test", f"python -m pytest {shlex.quote(shorten_path(test))}"
+    yield "test", sh(t"python -m pytest {shorten_path(test)}")
 
 
 def test_name(settings: Settings) -> str:

@@ -3,7 +3,6 @@
 import contextlib
 import html
 import os
-import shlex
 import shutil
 import sys
 import traceback
@@ -24,6 +23,7 @@ from sunder.harness.common import screen
 from sunder.harness.common.errors import UsageError, advise_on_access
 from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.run_locks import RUN_NAME
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.common.wording import clock
 from sunder.harness.config import configuration
 from sunder.harness.config.objects import make_test
@@ -172,7 +172,7 @@ class Recording:
                 write_report(run, result.history, result.recorded.logs, command=self.command)
         except Exception:
             self.problems.append(
-                f"{traceback.format_exc()}The report could not be written: run `sunder report {self.folder}` to try again"
+                f"{traceback.format_exc()}The report could not be written: run `{sh(t'sunder report {self.folder}')}` to try again"
             )
 
     def save_all(self, result: Result) -> Result:
@@ -266,7 +266,7 @@ def correct_reports(folder: Path, former: Sequence[str]) -> None:
     """Replaces the former paths of a run folder in its reports. They come from `list_spellings`."""
 
     def write(path: str) -> bytes:
-        return html.escape(shlex.quote(path)).encode()
+        return html.escape(sh(t"{path}")).encode()
 
     for report in folder.rglob(run_files.REPORT):
         page = report.read_bytes()

@@ -1,7 +1,6 @@
 """Reads run folders, and writes their files."""
 
 import os
-import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -14,6 +13,7 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.common import masking
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import configuration, plugins
 from sunder.harness.config.fault_schedule import join_lines
 from sunder.harness.config.project.place import find_file
@@ -305,7 +305,7 @@ def command_of(
         at = flags.index("--system")
         del flags[at : at + 2]
     missing = configuration.placeholders(dict(settings.withheld))
-    return " ".join([*chosen_variables(settings), shlex.join(["sunder", "run", *own, *flags]), *missing])
+    return " ".join([*chosen_variables(settings), sh(t"sunder run {[*own, *flags]}"), *missing])
 
 
 def chosen_variables(settings: Settings) -> list[str]:
@@ -314,7 +314,5 @@ def chosen_variables(settings: Settings) -> list[str]:
         return []
     from sunder.harness.worlds.containers import compose_variables
 
-    return [
-        f"{name}={shlex.quote(value)}"
-        for name, value in compose_variables.list_chosen(Path(settings.compose)).items()
-    ]
+    chosen = compose_variables.list_chosen(Path(settings.compose))
+    return [sh(t"{name}={value}") for name, value in chosen.items()]

@@ -5,7 +5,6 @@ pytest loads this module at each start, so it imports the rest of sunder only wh
 
 import os
 import secrets
-import shlex
 from collections.abc import Generator, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -77,13 +76,14 @@ def sunder_seed(request: pytest.FixtureRequest) -> int:
 @pytest.fixture
 def sunder_run(request: pytest.FixtureRequest, sunder_seed: int) -> Iterator[Runner]:
     """Runs a test as `sunder.run` does, and fails unless it is valid. Keeps the run folder if the test fails."""
+    from sunder.harness.common.shell_commands import sh
     from sunder.harness.config.plugins import VARIABLE
     from sunder.harness.results.recording import discard_folder
 
     config = request.config
     start = config.invocation_params.dir
     test = config.cwd_relative_nodeid(request.node.nodeid)  # pyright: ignore[reportUnknownMemberType, reportUnknownArgumentType]
-    repeat = shlex.join(["pytest", str(test), f"--sunder-seeds={sunder_seed}..{sunder_seed}"])
+    repeat = sh(t"pytest {str(test)} --sunder-seeds={sunder_seed}..{sunder_seed}")
     runner = Runner(sunder_seed, start / str(config.getoption("sunder_runs")), repeat)
     request.node.stash[_RUNNER] = runner  # pyright: ignore[reportUnknownMemberType]
     with pytest.MonkeyPatch.context() as patch:

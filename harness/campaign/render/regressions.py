@@ -1,12 +1,9 @@
 """Puts a regression into words, for the terminal, the page and all summaries."""
 
-import shlex
-
 from sunder.harness.campaign.figures import find_measure
 from sunder.harness.campaign.records import Regression, Started
 from sunder.harness.campaign.regressions import describe_level
 from sunder.harness.campaign.triage import Summary
-from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import capitalize, cut
 from sunder.harness.results import run_folder
 from sunder.history.limits import printable
@@ -81,6 +78,6 @@ def make_command(regression: Regression) -> str:
 
 def list_steps(regression: Regression, s: Summary) -> dict[str, str]:
     """Returns the commands that a reader needs next, by their purposes."""
-    accept = f"sunder bugs {shlex.join([shorten_path(s.folder), regression.id])} --mute"
+    accept = s.make_note_command("--mute", regression.id)
     steps = {"run a job that shows it": make_command(regression), "accept the new level": accept}
     return steps if regression.needs_attention else {}

@@ -2,7 +2,6 @@
 
 import html
 import re
-import shlex
 from collections.abc import Iterator, Sequence
 
 from sunder.checkers.figures.counts import Figures
@@ -16,7 +15,6 @@ from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.render import regressions
 from sunder.harness.campaign.triage import NEW_REASON, NOT_ENDED, Summary
-from sunder.harness.common.paths import shorten_path
 from sunder.harness.common.wording import capitalize, cut, join_items
 from sunder.harness.core.logs.log_lines import flatten
 from sunder.harness.reproduce.conditions import KNOBS
@@ -335,12 +333,9 @@ def introduce_lines(entry: Entry) -> str:
 def make_next_command(entry: Entry, s: Summary) -> tuple[str, str]:
     """Returns the command that a reader of an entry needs next, and what it does."""
     if entry.is_accepted and entry.note.is_decision:
-        return (
-            f"sunder bugs {shlex.join([shorten_path(s.folder), entry.id])} --clear",
-            "let it fail campaigns again",
-        )
+        return s.make_note_command("--clear", entry.id), "let it fail campaigns again"
     if entry.needs_recheck:
-        return s.make_closing_command(entry), "close it, if you have fixed it"
+        return s.make_note_command("--close", entry.id), "close it, if you have fixed it"
     return make_command(entry, s), "repeat the run"
 
 

@@ -15,6 +15,7 @@ from sunder.harness.campaign.triage import Summary, triage
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError, refuse_unknown
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config.project import place
 from sunder.harness.config.project.file import read_project
 from sunder.harness.results.next_steps import loading
@@ -85,9 +86,8 @@ def bugs(
             "--clear": clears,
         }
         if changes := [name for name, value in flags.items() if value]:
-            raise UsageError(
-                f"{changes[0]} needs a bug: add its id, which `sunder bugs{f' {file}' if file else ''}` shows"
-            )
+            listing = sh(t"sunder bugs {file}" if file else t"sunder bugs")
+            raise UsageError(f"{changes[0]} needs a bug: add its id, which `{listing}` shows")
         return list_entries(folder, summary)
     updates = {
         "owner": owner,

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 from collections import Counter
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -39,6 +38,7 @@ from sunder.harness.cli.settings_options import WithSettings, is_users_choice
 from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import loading, plugins
 from sunder.harness.config.configuration import own_settings
 from sunder.harness.config.objects import list_own_options
@@ -383,7 +383,7 @@ def run_campaign(
     if not why and (why := explain_rest(running)) and not summary.jobs:
         words = replace_budget(words, f"{ceil(BUDGET_GROWTH * budget.seconds / 60)}m")
     if why:
-        screen.note(f"{why}: continue with `{shlex.join(['sunder', *words, '--resume'])}`")
+        screen.note(f"{why}: continue with `{sh(t'sunder {words} --resume')}`")
     return summary.exit_code
 
 
@@ -439,7 +439,7 @@ def print_summary(s: Summary) -> None:
     if s.red:
         screen.out(f"next     {text.make_command(s.red[0], s)}")
     elif s.unproved:
-        screen.out(f"next     {s.make_closing_command(*s.unproved)}")
+        screen.out(f"next     {s.make_note_command('--close', *(each.id for each in s.unproved))}")
         screen.prose(f"{'':7}  Run this only after a fix. A rare failure often skips a night.")
     elif entries:
-        screen.out(f"accept   sunder bugs {shlex.join([shorten_path(s.folder), entries[0].id])} --mute")
+        screen.out(f"accept   {s.make_note_command('--mute', entries[0].id)}")

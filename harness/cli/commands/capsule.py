@@ -8,6 +8,7 @@ from msgspec import structs
 from sunder.harness.cli.options import FILE, option, with_plugins
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.judging.archives import SUFFIX
 from sunder.harness.reproduce import capsule as capsules
 from sunder.harness.results import next_steps, run_folder
@@ -45,8 +46,8 @@ def capsule(path: Path, output: Path | None, with_files: bool, compose: Path | N
     count = capsules.pack(folder, file, files)
     screen.out(f"{file}  {file.stat().st_size / 1e6:.1f} MB, {count} files")
     screen.out(f"    {saved.result.message if saved.result else 'no verdict'}")
-    screen.out(f"open     sunder report {file}")
-    screen.out(f"judge    sunder check {file}")
+    screen.out("open     " + sh(t"sunder report {file}"))
+    screen.out("judge    " + sh(t"sunder check {file}"))
     needed = next_steps.loading(saved.plugins)
     screen.out(f"replay   {next_steps.make_command('replay', file, saved.settings)}{needed}")
     if files:

@@ -1,6 +1,5 @@
 """`sunder check`: judges saved histories again."""
 
-import shlex
 from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,6 +23,7 @@ from sunder.harness.cli.options import (
 )
 from sunder.harness.common import exits, progress, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.judging.histories import GUESS, SUNDER, FormatOptions, check_file
 from sunder.harness.judging.resource_limits import ResourceLimits
 from sunder.harness.judging.result import Result
@@ -148,9 +148,7 @@ def _show(
         return exits.OF[result.verdict]
     last = {"history": f"{path}; {more['took']}" if more["took"] else str(path)}
     if result.verdict is Valid.INVALID:
-        last["next"] = (
-            f"`sunder report {shlex.quote(str(path))}` draws this witness, and what happened around it"
-        )
+        last["next"] = f"`{sh(t'sunder report {path}')}` draws this witness, and what happened around it"
     console.print_result(replace(result, path=str(path) if path.is_dir() else None), last, verbose=verbose)
     return exits.OF[result.verdict]
 

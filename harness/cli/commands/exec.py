@@ -1,7 +1,6 @@
 """`sunder exec`: run any command in lockstep, and repeat its failures."""
 
 import os
-import shlex
 import shutil
 import tempfile
 from collections import Counter
@@ -18,6 +17,7 @@ from sunder.harness.cli.options import count_option, option, with_debugger, with
 from sunder.harness.common import exits, masking, own_processes, progress, scratch, screen
 from sunder.harness.common.dates import choose_date, read_date
 from sunder.harness.common.errors import UsageError, positive_seconds
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.reproduce import debuggers
 from sunder.harness.reproduce.confidence import Rate
 from sunder.harness.worlds.lockstep import single_command
@@ -84,8 +84,8 @@ def exec_(
     session = debuggers.plan_session(script, listen, debugger)
     is_live = bool(debug or script or listen or debugger or (process and not stacks))
     request = _plan_stop(attempts, session, process, is_live=is_live, stacks=stacks)
-    limit = "" if timeout == TIMEOUT else f" --timeout {shlex.quote(timeout)}"
-    report = Report(attempts, f"--date {date}{limit} -- {shlex.join(words)}", out)
+    limit = t"" if timeout == TIMEOUT else t" --timeout {timeout}"
+    report = Report(attempts, sh(t"--date {date}{limit} -- {words}"), out)
     with session.running(), progress.line() as show:
         running = attempts.run(lambda seeds: show(lambda: report.describe_progress(seeds)))
         with closing(running):

@@ -1,7 +1,6 @@
 """`sunder init`: writes sunder.yaml, a client and a CI job into the repository of a database."""
 
 import re
-import shlex
 import shutil
 from importlib.resources import files
 from pathlib import Path
@@ -15,6 +14,7 @@ from sunder.harness.cli.options import option, writing
 from sunder.harness.common import exits, scratch, screen
 from sunder.harness.common.build_command import BuildFailed
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config.project.file import TODO
 from sunder.harness.config.project.place import CLIENT_FOLDER, FILE
 from sunder.harness.config.registry import DATABASES, DEFAULTS, WORLDS
@@ -144,7 +144,7 @@ def _guess_values(language: str, compose: str, world: str) -> dict[str, str]:
         steps.append(f"go build -o bin/sunder-client {CLIENTS[language]}")
     if not compose and Path("go.mod").exists():  # `./...` leaves out nested modules
         modules = sorted(each.parent for each in Path().glob("cmd/*/go.mod"))
-        steps += [f"(cd {shlex.quote(str(each))} && go build -o ../../bin/)" for each in modules]
+        steps += [sh(t"(cd {each} && go build -o ../../bin/)") for each in modules]
     build = " && ".join(filter(None, steps))
     name = "-".join(re.findall("[a-z][a-z0-9]*", Path.cwd().name.lower())) or "db"
     start = tools.runner + ("" if "/" in tools.program else "./") + tools.program

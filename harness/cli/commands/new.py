@@ -2,7 +2,6 @@
 
 import keyword
 import re
-import shlex
 import sys
 from importlib.resources import files
 from pathlib import Path
@@ -13,6 +12,7 @@ import click
 from sunder.harness.cli.options import option
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import PLUGGABLE, UsageError, refuse_unknown
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import plugins
 from sunder.harness.config.configuration import REGISTRIES
 from sunder.harness.results import next_steps
@@ -62,9 +62,9 @@ def new(kind: str, name: str, into: Path) -> int:
         screen.out(f"wrote    {path}")
     for word, command in next_steps.test_commands(test):
         screen.out(f"{word:<8} {command}")
-    screen.out(f"run      sunder run --plugin {shlex.quote(str(source))} --{PLUGGABLE[kind]} {name}")
+    screen.out("run      " + sh(t"sunder run --plugin {source} --{PLUGGABLE[kind]} {name}"))
     if kind == "checker":
-        screen.out(f"judge    sunder check --plugin {shlex.quote(str(source))} --checkers {name} runs/latest")
+        screen.out("judge    " + sh(t"sunder check --plugin {source} --checkers {name} runs/latest"))
     return exits.VALID
 
 

@@ -1,6 +1,5 @@
 """`sunder report`: writes the HTML report of a saved run, or of a history from another tool."""
 
-import shlex
 import webbrowser
 from pathlib import Path
 
@@ -11,6 +10,7 @@ from sunder.harness.cli.commands.check import progress_on
 from sunder.harness.cli.options import FILE, option, with_format, with_limits
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.judging import run_files, sources
 from sunder.harness.judging.histories import GUESS, FormatOptions, check_file, read_journal
 from sunder.harness.judging.resource_limits import ResourceLimits
@@ -133,7 +133,7 @@ def _of_history(path: Path, output: Path | None, options: FormatOptions, allowed
     file = sources.history_file(path)
     with allowed.history():
         result = check_file(path, options=options, allowed=allowed, progress=progress_on)
-    history, explain = result.history, f"sunder explain {shlex.quote(str(path))}"
+    history, explain = result.history, sh(t"sunder explain {path}")
     with allowed.history(), allowed.step("report"):
         page = render(
             history,

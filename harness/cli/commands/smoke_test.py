@@ -1,7 +1,6 @@
 """`sunder try`: starts a database of your own, and tries every workload that its client supports."""
 
 import os
-import shlex
 import sys
 from typing import Any
 
@@ -16,6 +15,7 @@ from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.options import Option
 from sunder.harness.common.paths import shorten_path
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import configuration, loading, plugins
 from sunder.harness.config.build import build_test, make_trial
 from sunder.harness.config.project.database import NODES
@@ -107,9 +107,8 @@ def try_(file: str | None, **flags: Any) -> int:
     own = configuration.own_flags(configuration.own_settings(settings))
     own += ["--set", f"roles={','.join(settings.roles)}"] if settings.roles else []
     own += ["--world", flags["world"]] if flags.get("world") else []
-    command = shlex.join(
-        ["sunder", "run", *(plugins.words() if name in DEFAULTS else ["--client", str(file)]), *own, *size]
-    )
+    sources = plugins.words() if name in DEFAULTS else ["--client", file]
+    command = sh(t"sunder run {[*sources, *own, *size]}")
     screen.prose(f"{screen.paint('ready', 'green')}  {command}")
     screen.prose(
         f"       This client supports {count(len(working), 'workload')}: {', '.join(working)}. "

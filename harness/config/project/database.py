@@ -2,7 +2,6 @@
 
 import os
 import re
-import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from inspect import getfile
 from pathlib import Path
@@ -14,6 +13,7 @@ from sunder.harness.common.decoding import convert, decode
 from sunder.harness.common.errors import UsageError, positive_seconds, refuse_unknown
 from sunder.harness.common.options import option
 from sunder.harness.common.paths import find_copy
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.common.yaml_text import read_text
 from sunder.harness.config import configuration
 from sunder.harness.config.project import variables
@@ -110,7 +110,7 @@ def _describe_nodes(project: ProjectFile) -> dict[str, Any]:
             )
             return substitute(content.command.strip(), values)
         words = [substitute(each, values) for each in content.command]
-        return words if database.image else shlex.join(words)
+        return words if database.image else sh(t"{words}")
 
     def environment(database: Database, node: Node, nodes: Sequence[Node]) -> dict[str, str]:
         values = list_variables(content, database, node, nodes)

@@ -1,12 +1,12 @@
 """`sunder.Fault`: a fault that users define for their database, such as a change of the leader (docs/reference/faults.md)."""
 
 import re
-import shlex
 from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar, Literal
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.options import Option, collect_options
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.nemeses import custom
@@ -110,4 +110,4 @@ def command_that_heals(name: str, node: Node) -> str | None:
 
 def with_variables(text: str, node: Node) -> str:
     """Returns a shell command in which $NODE, $ADDRESS and $PORT describe the node."""
-    return f"NODE={shlex.quote(node.name)} ADDRESS={node.address} PORT={node.port}; {text}"
+    return sh(t"NODE={node.name} ADDRESS={node.address} PORT={node.port}; {text:raw}")

@@ -1,6 +1,5 @@
 """`sunder compare`: runs several databases under the same faults and writes one page about them."""
 
-import shlex
 from pathlib import Path
 
 import click
@@ -9,6 +8,7 @@ from sunder.harness.cli.commands import run as running
 from sunder.harness.cli.options import option, writing
 from sunder.harness.common import exits, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import plugins
 from sunder.harness.config.build import build_test
 from sunder.harness.config.loading import choose_system
@@ -42,7 +42,7 @@ def compare(names: tuple[str, ...], output: Path, seed: int) -> int:
     for name in names:
         choose_system({"system": name}, has_input=True)
     known = tuple(plugins.system_in(name) if name.endswith(".py") else name for name in names)
-    command = shlex.join(["sunder", *running.arguments()])
+    command = sh(t"sunder {running.arguments()}")
     rows: list[measured.Row] = []
     for design in designs.select_designs(known):
         rows.append(measured.row(design, _run(design, output, seed)))

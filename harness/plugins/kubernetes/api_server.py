@@ -19,6 +19,7 @@ import urllib3
 
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.common.packages import make_install_command
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.plugins.kubernetes import EVENT
 
@@ -126,7 +127,7 @@ class Cluster:
                 raise self._refusal(getattr(problem, "body", "")) from None
             raise KubernetesProblem(
                 f"The API server of {self.context} did not answer ({type(problem).__name__}: {problem}): check it with "
-                f"`kubectl --context {self.context} get pods`."
+                f"`{sh(t'kubectl --context {self.context} get pods')}`."
             ) from None
         if answer.status == 404:
             return None
@@ -367,9 +368,8 @@ def names_of_pods(context: str, namespace: str, selector: str) -> tuple[str, ...
     cluster = open_cluster(context, namespace)
     found = cluster.pods(selector)
     if not found:
-        where = f"--context {context} --namespace {cluster.namespace}"
+        listing = sh(t"kubectl --context {context} --namespace {cluster.namespace} get pods --show-labels")
         raise UsageError(
-            f"no pod matches --kubernetes {selector}: name a label or a StatefulSet; `kubectl {where} get pods --show-labels` "
-            "lists the pods"
+            f"no pod matches --kubernetes {selector}: name a label or a StatefulSet; `{listing}` lists the pods"
         )
     return found

@@ -1,7 +1,9 @@
 """Faults that only Kubernetes has, such as a deleted pod, or a machine that is drained or cut off."""
 
+from string.templatelib import Template
 from typing import TYPE_CHECKING, ClassVar, cast
 
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.client import Node
 from sunder.harness.core.spec.cluster import Cluster
 from sunder.harness.core.spec.fault import Fault
@@ -15,22 +17,6 @@ KUBELET_PORT = 10250
 """The port at which each machine accepts connections from the API server, to run commands in pods and to forward
 ports."""
 
-BLOCK = """
-for command in iptables-legacy iptables; do
-  $command -w -N {chain} 2>/dev/null || $command -w -F {chain} 2>/dev/null || continue
-  for hook in {hooks}; do $command -w -D $hook -j {chain} 2>/dev/null; $command -w -I $hook 1 -j {chain} || continue 2; done
-  ( set -e; {rules} ) && exit 0
-done
-exit 1
-"""
-UNBLOCK = """
-for command in iptables-legacy iptables; do
-  for hook in {hooks}; do $command -w -D $hook -j {chain}; done
-  $command -w -F {chain}; $command -w -X {chain}
-done 2>/dev/null
-true
-"""
-
 
 class PodFault(Fault):
     """A fault in the network of a pod or of its machine. The helper pod on the machine ends it if the harness dies."""
@@ -38,27 +24,38 @@ class PodFault(Fault):
     world = Kubernetes
     affects = "links"
     chain: ClassVar[str]
-    hooks: ClassVar[str] = "OUTPUT"
+    hooks: ClassVar[tuple[str, ...]] = ("OUTPUT",)
 
-    def rules(self, pod: PodNode) -> list[str]:
+    def rules(self, pod: PodNode) -> list[Template]:
         """Returns the iptables rules that the fault adds to its chain."""
         raise NotImplementedError
 
     def inject(self, cluster: Cluster, node: Node) -> str:
-        pod = pod_of(cluster, node)
-        rules = "; ".join(f"$command -w -A {self.chain} {rule}" for rule in self.rules(pod))
-        return self.run(
-            pod, self.preparation(pod) + BLOCK.format(chain=self.chain, hooks=self.hooks, rules=rules)
-        )
+        pod, chain = pod_of(cluster, node), self.chain
+        rules = [t"$command -w -A {chain} {rule};" for rule in self.rules(pod)]
+        script = t"""{self.preparation(pod)}
+for command in iptables-legacy iptables; do
+  $command -w -N {chain} 2>/dev/null || $command -w -F {chain} 2>/dev/null || continue
+  for hook in {self.hooks}; do $command -w -D $hook -j {chain} 2>/dev/null; $command -w -I $hook 1 -j {chain} || continue 2; done
+  ( set -e; {rules} ) && exit 0
+done
+exit 1"""
+        return self.run(pod, script)
 
     def heal(self, cluster: Cluster, node: Node) -> str:
-        return self.run(pod_of(cluster, node), UNBLOCK.format(chain=self.chain, hooks=self.hooks))
+        script = t"""
+for command in iptables-legacy iptables; do
+  for hook in {self.hooks}; do $command -w -D $hook -j {self.chain}; done
+  $command -w -F {self.chain}; $command -w -X {self.chain}
+done 2>/dev/null
+true"""
+        return self.run(pod_of(cluster, node), script)
 
-    def preparation(self, pod: PodNode) -> str:
+    def preparation(self, pod: PodNode) -> Template:
         """Returns a script to run before the rules are added."""
-        return ""
+        return t""
 
-    def run(self, pod: PodNode, script: str) -> str:
+    def run(self, pod: PodNode, script: Template) -> str:
         """Runs a script in the network namespace that the fault changes."""
         return pod.run_beside(script)
 
@@ -69,8 +66,8 @@ class BlockApi(PodFault):
     name = "block-api"
     chain = BLOCKS[0]
 
-    def rules(self, pod: PodNode) -> list[str]:
-        return [f"-p tcp -d {address} --dport {port} -j DROP" for address, port in pod.api_servers()]
+    def rules(self, pod: PodNode) -> list[Template]:
+        return [t"-p tcp -d {address} --dport {port} -j DROP" for address, port in pod.api_servers()]
 
     def observe(self, cluster: Cluster, node: Node) -> str:
         return api_server_from(pod_of(cluster, node))
@@ -82,17 +79,17 @@ class BlockDns(PodFault):
     name = "block-dns"
     chain = BLOCKS[1]
 
-    def rules(self, pod: PodNode) -> list[str]:
-        return [f"-p {protocol} --dport 53 -j DROP" for protocol in ("udp", "tcp")]
+    def rules(self, pod: PodNode) -> list[Template]:
+        return [t"-p {protocol} --dport 53 -j DROP" for protocol in ("udp", "tcp")]
 
     def observe(self, cluster: Cluster, node: Node) -> str:
         pod = pod_of(cluster, node)
         # Ask for the name servers of the root domain. Any answer shows that the server is reachable.
         question = r"\x12\x34\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x00\x02\x00\x01"
         return pod.run_beside(
-            f"server=$(awk '/^nameserver/ {{ print $2; exit }}' /proc/{pod.pid}/root/etc/resolv.conf)\n"
-            f"exec 3<>/dev/udp/$server/53; printf '{question}' >&3 2>/dev/null\n"
-            "[ $(timeout 2 head -c 1 <&3 2>/dev/null | wc -c) = 1 ] && echo answers || echo silent"
+            t"server=$(awk '/^nameserver/ {{ print $2; exit }}' /proc/{pod.pid}/root/etc/resolv.conf)\n"
+            t"exec 3<>/dev/udp/$server/53; printf {question} >&3 2>/dev/null\n"
+            t"[ $(timeout 2 head -c 1 <&3 2>/dev/null | wc -c) = 1 ] && echo answers || echo silent"
         )
 
 
@@ -101,31 +98,31 @@ class CutMachine(PodFault):
 
     name = "cut-machine"
     chain = BLOCKS[2]
-    hooks = "INPUT OUTPUT FORWARD"
+    hooks = ("INPUT", "OUTPUT", "FORWARD")
     effect_seconds = 10.0
 
-    def rules(self, pod: PodNode) -> list[str]:
+    def rules(self, pod: PodNode) -> list[Template]:
         # The harness needs the connections from the API server to the machine, to end the fault and to forward ports.
-        kept = [f"-p tcp --{side}port {KUBELET_PORT} -j RETURN" for side in ("d", "s")]
+        kept = [t"-p tcp --{side}port {KUBELET_PORT} -j RETURN" for side in ("d", "s")]
         if own := pod.own_address():
             port = pod.program.port
-            kept += [f"-p tcp -s {own} --dport {port} -j RETURN", f"-p tcp -d {own} --sport {port} -j RETURN"]
-        return [*kept, "-i $outside -j DROP", "-o $outside -j DROP"]
+            kept += [t"-p tcp -s {own} --dport {port} -j RETURN", t"-p tcp -d {own} --sport {port} -j RETURN"]
+        return [*kept, t"-i $outside -j DROP", t"-o $outside -j DROP"]
 
-    def preparation(self, pod: PodNode) -> str:
+    def preparation(self, pod: PodNode) -> Template:
         # Never cut off the machine of the harness or of the API server.
         addresses = (pod.own_address(), *(address for address, _ in pod.api_servers()))
         own = [address for address in addresses if address and not address.startswith("127.")]
-        return f"""
+        return t"""
 outside=$(ip -o -4 addr show to {pod.pod.machine_address} | awk '{{ print $2; exit }}')
-[ "$outside" ] || {{ echo "the machine has no interface with the address {pod.pod.machine_address}"; exit 1; }}
+[ "$outside" ] || {{ echo "the machine has no interface with the address "{pod.pod.machine_address}; exit 1; }}
 ! grep -qsxE 'kube-apiserver|k3s-server|kubelite' /proc/[0-9]*/comm || {{ echo "this machine runs the API server"; exit 1; }}
-for each in {" ".join(own)}; do
+for each in {own}; do
   [ -z "$(ip -o -4 addr show to $each | grep -v kube-ipvs)" ] || {{ echo "this machine runs the API server or sunder"; exit 1; }}
 done
 """
 
-    def run(self, pod: PodNode, script: str) -> str:
+    def run(self, pod: PodNode, script: Template) -> str:
         return pod.run_on_machine(script)
 
     def inject(self, cluster: Cluster, node: Node) -> str:
@@ -200,9 +197,8 @@ class HangVolume(Fault):
 def api_server_from(pod: PodNode) -> str:
     """Returns whether the pod can reach the API server."""
     address, port = pod.api_servers()[0]
-    return pod.run_beside(
-        f"timeout 2 bash -c '</dev/tcp/{address}/{port}' 2>/dev/null && echo reachable || echo unreachable"
-    )
+    connect = sh(t"</dev/tcp/{address}/{port}")
+    return pod.run_beside(t"timeout 2 bash -c {connect} 2>/dev/null && echo reachable || echo unreachable")
 
 
 def pods_of(cluster: Cluster) -> list[PodNode]:

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
+from sunder.harness.common.shell_commands import Script, sh
 from sunder.harness.plugins.kubernetes.api_server import Cluster, KubernetesProblem, Pod
 from sunder.harness.worlds.nodes.agent import pack_agents
 from sunder.harness.worlds.nodes.agents.host import HOME, LEASE, RUN
@@ -51,13 +52,13 @@ GUARD = "/var/lib/sunder-guard"
 """A file with the PID of the program that ends all faults of a machine."""
 
 AGENTS = ("python3", "-S", "-m", "agents.pods")
-WAIT = f"""
+WAIT = t"""
 trap exit TERM
 echo $BASHPID >{GUARD}
 command -v iptables >/dev/null && command -v ip >/dev/null ||
   ( apt-get -qq update && apt-get -qq install --yes --no-install-recommends iptables iproute2 ) >&2
 touch {READY}
-for poll in $(seq 600); do [ -e {LEASE} ] && cd {HOME} && exec {" ".join(AGENTS)} guard {LEASE_S:g}; sleep 0.1; done
+for poll in $(seq 600); do [ -e {LEASE} ] && cd {HOME} && exec {AGENTS} guard {LEASE_S:g}; sleep 0.1; done
 """
 """Installs the missing Debian packages, waits until the harness has copied the agents, and starts the agent that ends
 all faults.
@@ -65,11 +66,11 @@ all faults.
 The script must not contain `$$`, because Kubernetes replaces this with `$`.
 """
 
-INSTALL = f"""
+INSTALL = t"""
 mkdir -p {HOME} {RUN} && tar -xz --no-same-owner -C {HOME}
 until [ -e {READY} ]; do sleep 0.1; done
 touch {LEASE} && echo installed"""
-RENEW = f"while read -r seconds; do echo $seconds >{LEASE}.new; mv {LEASE}.new {LEASE}; done"
+RENEW = t"while read -r seconds; do echo $seconds >{LEASE}.new; mv {LEASE}.new {LEASE}; done"
 
 
 def manifest(run: str, machine: str, image: str, nodes: Collection[str] = ()) -> dict[str, Any]:
@@ -79,7 +80,7 @@ def manifest(run: str, machine: str, image: str, nodes: Collection[str] = ()) ->
         "name": CONTAINER,
         "image": image,
         "imagePullPolicy": "Never" if image == IMAGES[0] else "IfNotPresent",
-        "command": ["bash", "-c", WAIT],
+        "command": ["bash", "-c", sh(WAIT)],
         "securityContext": {"privileged": True, "runAsUser": 0},
     }
     pod = {
@@ -204,9 +205,8 @@ class Helpers:
         self.start(machine)
         self._leases[machine].seconds = seconds
         # The harness sends the new duration when it renews the lease, every few seconds. Wait until it has arrived.
-        self.run(
-            machine, ["timeout", "20", "bash", "-c", f"until [ $(<{LEASE}) = {seconds} ]; do sleep 0.1; done"]
-        )
+        wait = sh(t"until [ $(<{LEASE}) = {seconds} ]; do sleep 0.1; done")
+        self.run(machine, ["timeout", "20", "bash", "-c", wait])
 
     def is_cut_off(self, machine: str) -> bool:
         return machine in self._leases and self._leases[machine].seconds > 0
@@ -334,7 +334,7 @@ class Helpers:
 
     def _install(self, pod: str) -> None:
         content = pack_agents()
-        with self._shell(pod, f"head -c {len(content)} | ( {INSTALL} ) 2>&1") as shell:
+        with self._shell(pod, t"head -c {len(content)} | ( {INSTALL} ) 2>&1") as shell:
             shell.settimeout(START_S)
             shell.sendall(content)
             said = b""
@@ -343,5 +343,5 @@ class Helpers:
         if b"installed" not in said:
             raise KubernetesProblem(f"The pod that injects faults does not work: {said.decode().strip()}")
 
-    def _shell(self, pod: str, command: str) -> socket.socket:
-        return self.cluster.start(pod, CONTAINER, ["bash", "-c", command])
+    def _shell(self, pod: str, command: Script) -> socket.socket:
+        return self.cluster.start(pod, CONTAINER, ["bash", "-c", sh(command)])

@@ -5,17 +5,19 @@ import contextlib
 import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
+from string.templatelib import Template
 from typing import Any, ClassVar
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.plugins.kubernetes.api_server import KubernetesProblem, Pod
 from sunder.harness.plugins.kubernetes.helpers import AGENTS, Helpers
 from sunder.harness.worlds.nodes.agents.host import HOME
 from sunder.harness.worlds.nodes.agents.pods import CUT, MACHINE
 from sunder.harness.worlds.nodes.node import POLL_S_MAX, HiddenExits, NotReady, reason_in
-from sunder.harness.worlds.nodes.process_table import TREE
+from sunder.harness.worlds.nodes.process_table import list_trees
 from sunder.harness.worlds.nodes.program import Program
 from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 from sunder.harness.worlds.nodes.shell_node import SHARED_FOLDERS, ShellNode
@@ -147,10 +149,10 @@ class PodNode(ShellNode):
         self._deleted.add(self._seen.uid if self._seen else self._uid)
         self._cause = self._cause or DELETED_POD
 
-    def _define_send(self) -> str:
+    def _define_send(self) -> Template:
         # Like Kubernetes, send SIGTERM only to the first process.
-        send = f"if [ $1 = TERM ]; then kill -TERM {self.pid}; else kill -$1 $tree; fi"
-        return f"{TREE} tree {self.pid}; send() {{ {send}; }};"
+        send = t"if [ $1 = TERM ]; then kill -TERM {self.pid}; else kill -$1 $tree; fi"
+        return t"{list_trees(self.pid)} send() {{ {send}; }};"
 
     async def stays_dead(self) -> bool:
         return False  # Kubernetes starts it again
@@ -199,20 +201,18 @@ class PodNode(ShellNode):
 
     # The faults of Kubernetes (faults.py) call these methods in a thread.
 
-    def run_beside(self, script: str) -> str:
+    def run_beside(self, script: Template) -> str:
         """Runs a bash script in the network namespace of the pod, and returns its output."""
-        inside = [*AGENTS, "enter", self.pod.uid, self.pod.id, "bash", "-c", script]
+        inside = [*AGENTS, "enter", self.pod.uid, self.pod.id, "bash", "-c", sh(script)]
         return self._helpers.run(self.pod.machine, inside)
 
     def extend_lease(self, seconds: int) -> None:
         self._helpers.extend_lease(self.pod.machine, seconds)
 
-    def run_on_machine(self, script: str) -> str:
+    def run_on_machine(self, script: Template) -> str:
         """Runs a bash script in the network namespace of the machine, and returns its output."""
-        return self._helpers.run(
-            self.pod.machine,
-            ["bash", "-c", f'touch {CUT}; exec "$@"', "bash", *MACHINE, "bash", "-c", script],
-        )
+        command = sh(t"touch {CUT}; exec {MACHINE} bash -c {sh(script)}")
+        return self._helpers.run(self.pod.machine, ["bash", "-c", command])
 
     def change_volume(self, command: str) -> str:
         """Freezes or probes the volume of the pod. Raises KubernetesProblem if this is impossible."""
@@ -234,12 +234,12 @@ class PodNode(ShellNode):
 
     def machine_was_changed(self) -> bool:
         """Whether a fault has changed the network of the machine."""
-        return bool(self._helpers.run(self.pod.machine, ["bash", "-c", f"ls {CUT} 2>/dev/null; true"]))
+        return bool(self._helpers.run(self.pod.machine, ["bash", "-c", sh(t"ls {CUT} 2>/dev/null; true")]))
 
     def api_servers(self) -> list[tuple[str, int]]:
         """Returns the addresses and ports at which the pod reaches the API server."""
         if not self._api_servers:
-            found = self.run_beside("env | grep ^KUBERNETES_SERVICE_")
+            found = self.run_beside(t"env | grep ^KUBERNETES_SERVICE_")
             named = dict(line.split("=", 1) for line in found.splitlines())
             inside = named["KUBERNETES_SERVICE_HOST"], int(named["KUBERNETES_SERVICE_PORT"])
             # Pods connect to the address of a service. Some networks replace this address with that of the API server
@@ -344,7 +344,7 @@ class PodNode(ShellNode):
         if seen.uid != self.pod.uid:
             self.remote.close()
         self.shell.pod, self.address = seen, seen.address
-        found = await self.remote.check_output(f"cd {HOME} && {' '.join(AGENTS)} find {seen.id}")
+        found = await self.remote.check_output(t"cd {HOME} && {AGENTS} find {seen.id}")
         if not found:
             return False
         if self.keeps_network:

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.common.tasks import concurrently
 from sunder.harness.core.logs.log_lines import OPERATOR
 from sunder.harness.core.spec.running_world import UNMOVABLE, Support
@@ -164,7 +165,7 @@ class Pods(Provider):
         if not found:
             raise KubernetesProblem(
                 f"--set operator={self._operator} has no pods: give the namespace and the name of a Deployment, such as "
-                f"cnpg-system/cnpg-controller-manager. `kubectl --context {cluster.context} get deployments -A` lists them."
+                f"cnpg-system/cnpg-controller-manager. `{sh(t'kubectl --context {cluster.context} get deployments -A')}` lists them."
             )
         return found
 
@@ -218,13 +219,10 @@ class Pods(Provider):
 
     async def _try_faults(self, pods: Iterable[Pod]) -> None:
         """Tries the faults of this run on each machine. Raises KubernetesProblem if one does not work."""
-        # The script runs in new namespaces. When it ends, its iptables rules disappear.
-        sandbox = "unshare --net --mount bash -c 'ip link set lo up; bash'"
 
         async def attempt(pod: Pod) -> tuple[str, dict[str, Support]]:
             with contextlib.closing(PodShell(pod, self._helpers)) as shell:
-                reply = await shell.run(sandbox, TRY_S, diagnosis.script().encode())
-                return pod.machine, diagnosis.supports(reply.output)
+                return pod.machine, await diagnosis.try_faults(shell)
 
         found = common(dict(await concurrently(map(attempt, pods))))
         wanted = [

@@ -14,6 +14,7 @@ import msgspec
 
 from sunder.harness.common.errors import UsageError, refuse_unknown
 from sunder.harness.common.paths import find_copy
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.client import Client
 from sunder.harness.core.spec.maintenance import maintenance
 from sunder.harness.core.spec.properties import always, sometimes
@@ -75,7 +76,7 @@ class ClientProgram(ProcessClient):
 
     @classmethod
     def _read_hello(cls) -> Hello:
-        if printed := HELLOS.get(name := shlex.join([cls.image, *cls._words]), ""):
+        if printed := HELLOS.get(name := sh(t"{[cls.image, *cls._words]}"), ""):
             errors = ""
         elif cls.image:
             from sunder.harness.worlds.client_programs import container
@@ -89,7 +90,7 @@ class ClientProgram(ProcessClient):
         if not printed:
             why = f" ({' '.join(errors.split())[:300]})" if errors.strip() else ""
             raise UsageError(
-                f"the client {cls.image or shlex.join(cls._words)} did not list its operations{why}: it must write them "
+                f"the client {cls.image or sh(t'{cls._words}')} did not list its operations{why}: it must write them "
                 f"as its first line, and exit when its input ends; {PAGE}"
             )
         return protocol.decode_hello(printed.partition("\n")[0].encode())

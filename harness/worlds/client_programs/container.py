@@ -18,6 +18,7 @@ import docker.types
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import Script
 from sunder.harness.worlds.client_programs.protocol import LOG, START_S, Conversation
 from sunder.harness.worlds.containers import image as images
 from sunder.harness.worlds.containers.engine import (
@@ -136,7 +137,7 @@ class ContainerPrograms(Launcher):
             made = self._run(client, images.provide_node_image(client), ["sleep", "infinity"], **options)
             return ContainerShell("the clients", client, made.id)
 
-    async def _ask_helper(self, command: str) -> str:
+    async def _ask_helper(self, command: Script) -> str:
         self._helper = self._helper or await call_async(ANSWER_S, self._start_helper)
         return (await self._helper.run(command)).output
 
@@ -144,13 +145,13 @@ class ContainerPrograms(Launcher):
         await self._ask_helper("true")
 
     async def send(self, process: Process, number: signal.Signals) -> None:
-        await self._ask_helper(f"kill -s {number.name} -- -{process.pid}")
+        await self._ask_helper(t"kill -s {number.name} -- -{process.pid}")
 
     async def read_state(self, process: Process) -> str:
         assert isinstance(process, _Program), process
         if process.has_ended:  # another process may have its PID by now
             return "dead"
-        return parse_state(await self._ask_helper(f"cat /proc/{process.pid}/stat 2>/dev/null"))
+        return parse_state(await self._ask_helper(t"cat /proc/{process.pid}/stat 2>/dev/null"))
 
     def disconnect(self) -> None:
         if self._helper is not None:

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import shlex
 import signal
 import subprocess
 import threading
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from sunder.harness.common import limits, own_processes
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.client_programs.protocol import LOG, START_S, Conversation
 from sunder.harness.worlds.nodes.client_processes import (
     Launcher,
@@ -32,9 +32,8 @@ def run_without_input(command: Sequence[str], folder: Path | None) -> tuple[str,
             errno.ENOEXEC: "build it for the system that runs the clients, or put it into an image",
         }
         remedy = remedies.get(problem.errno or 0, "correct the command")
-        raise UsageError(
-            f"cannot start the client {shlex.join(command)} ({problem.strerror}): {remedy}"
-        ) from None
+        shown = sh(t"{command}")
+        raise UsageError(f"cannot start the client {shown} ({problem.strerror}): {remedy}") from None
     return done.stdout, done.stderr
 
 

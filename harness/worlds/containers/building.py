@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from string.templatelib import Template
 from typing import Any, cast
 
 import docker.errors
@@ -18,6 +19,7 @@ from docker.utils import config, proxy
 
 from sunder.harness.common import limits, run_locks, screen
 from sunder.harness.common import progress as display
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.containers.engine import (
     BUILD_S,
     OWNER_LABEL,
@@ -83,7 +85,7 @@ def build(
     client: Engine,
     tag: str,
     base: str,
-    script: str,
+    script: Template,
     files: Mapping[str, Path] = {},
     marks: Mapping[str, str] = {},
 ) -> None:
@@ -104,7 +106,7 @@ def build(
         try:
             container.start()
             container.put_archive("/", pack(files))
-            command = ["bash", "-ec", script]
+            command = ["bash", "-ec", sh(script)]
             status, printed = call(
                 BUILD_S, lambda: container.exec_run(command, user="0", environment=_read_proxies())
             )
@@ -124,29 +126,22 @@ def _read_proxies() -> dict[str, str]:
     return cast("Any", proxy).ProxyConfig.from_dict(usual).get_environment()
 
 
-def write_installation(packages: Sequence[str]) -> str:
+def write_installation(packages: Sequence[str]) -> Template:
     """Returns the shell commands that install Debian packages.
 
     The file policy-rc.d keeps apt-get from starting servers. The commands create /usr/share/man/man1, because Java
     packages cannot be installed without this folder. Each Debian has only a few releases of Java, so its default release
     replaces one that it lacks.
     """
-    quietly = "DEBIAN_FRONTEND=noninteractive apt-get -qq {} -y --no-install-recommends {} >/dev/null".format
-    java = [
-        quietly("satisfy", f"'{each} | {name_default_java(each)}'")
-        for each in packages
-        if JRE.fullmatch(each)
-    ]
-    steps = [
-        "printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d",
-        "chmod +x /usr/sbin/policy-rc.d",
-        "mkdir -p /usr/share/man/man1",
-        "apt-get -qq update",
-        *java,
-        quietly("install", " ".join(each for each in packages if not JRE.fullmatch(each))),
-        "rm -rf /var/lib/apt/lists/*",
-    ]
-    return "; ".join(steps)
+    apt, options = t"DEBIAN_FRONTEND=noninteractive apt-get -qq", t"-y --no-install-recommends"
+    choices = [f"{each} | {name_default_java(each)}" for each in packages if JRE.fullmatch(each)]
+    java = [t"{apt} satisfy {options} {each} >/dev/null; " for each in choices]
+    others = [each for each in packages if not JRE.fullmatch(each)]
+    return (
+        t"printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d; chmod +x /usr/sbin/policy-rc.d; "
+        t"mkdir -p /usr/share/man/man1; apt-get -qq update; "
+        t"{java}{apt} install {options} {others} >/dev/null; rm -rf /var/lib/apt/lists/*"
+    )
 
 
 def exists(client: Engine, tag: str) -> bool:

@@ -19,6 +19,7 @@ import docker.errors
 
 from sunder.harness.common import limits, scratch, screen
 from sunder.harness.common.errors import NodeProblem, UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.database import DIRECTORY
 from sunder.harness.worlds.containers.base_image import BASE_PACKAGES, provide_base, provide_controller_base
 from sunder.harness.worlds.containers.building import (
@@ -46,7 +47,7 @@ CONTROLLER_IMAGE = "sunder-controller"
 VERSION_LABEL = "sunder.content"
 """The label with the hash of everything that this version of sunder adds to a base image."""
 
-SCRIPT = f"""\
+SCRIPT = t"""\
 command -v iptables-restore >/dev/null || {{ {write_installation(BASE_PACKAGES[1:])}; }}
 mkdir -p {CODE} {DIRECTORY} {FOLDER}
 chmod a+x /root
@@ -142,9 +143,9 @@ def provide_controller_image(client: Engine, wanted: Sequence[str], debian: Sequ
         if not exists(builder, tag):
             fetch(folder / "site", python_of(builder, base), _find_other_machine(builder), wanted)
             # The base has no bytecode for the standard library, and the controller writes none.
-            script = f"python3 -m compileall -qq {SITE} /usr/local/lib/python3.* || true"
+            script = t"python3 -m compileall -qq {SITE} /usr/local/lib/python3.* || true"
             if debian:
-                script += f"; {write_installation(debian)}"
+                script += t"; {write_installation(debian)}"
             build(builder, tag, base, script, {SITE: folder / "site"})
     return tag
 
@@ -193,4 +194,4 @@ def python_of(client: Engine, base: str) -> str:
 
 def version() -> str:
     """The hash of all files and packages that this version of sunder adds to a base image."""
-    return hash_parts(SCRIPT, ENVIRONMENT, ENTRYPOINT, requirements())
+    return hash_parts(sh(SCRIPT), ENVIRONMENT, ENTRYPOINT, requirements())

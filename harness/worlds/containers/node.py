@@ -19,6 +19,7 @@ import docker.errors
 
 from sunder.checkers.health.origins import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds.containers.compose import Service, unescape
 from sunder.harness.worlds.containers.engine import ContainerShell, Engine, ask_engine
@@ -110,16 +111,12 @@ class ContainerNode(ShellNode):
         # Mount /sys again, so that it shows the interfaces of this network namespace.
         bash = "mount -t sysfs sysfs /sys; exec bash --noprofile --norc"
         # The process may have exited since the last poll. The shell then stays in the helper's empty network.
-        network = f'{{ exec 9</proc/{self.pid}/ns/net; }} 2>/dev/null && exec nsenter --net=/proc/self/fd/9 "$@"; exec "$@"'
-        return [
-            # Descriptor 8 leads to a mount that outlasts this shell.
-            *("bash", "-c", "exec 8</run; " + (network if self.has_network else 'exec "$@"'), "bash"),
-            "unshare",
-            "--mount",
-            "bash",
-            "-c",
-            bash,
-        ]
+        network = (
+            t'{{ exec 9</proc/{self.pid}/ns/net; }} 2>/dev/null && exec nsenter --net=/proc/self/fd/9 "$@";'
+        )
+        # Descriptor 8 leads to a mount that outlasts this shell.
+        enter = sh(t'exec 8</run; {network if self.has_network else ()} exec "$@"')
+        return ["bash", "-c", enter, "bash", "unshare", "--mount", "bash", "-c", bash]
 
     async def run_command(self, command: Sequence[str]) -> Reply:
         return await self._run(command, self.program.start_seconds)
@@ -268,7 +265,7 @@ class ContainerNode(ShellNode):
             new := sorted(each for each in files.paths if (self.pid, each) not in self._followed)
         ):
             agent = call_agent("follow", str(self.pid), GAP, *new)
-            await self.remote.run(f"( setsid {agent} >>{FOLLOWED} 2>&1 </dev/null & )")
+            await self.remote.run(t"( setsid {agent} >>{FOLLOWED} 2>&1 </dev/null & )")
             self._followed |= {(self.pid, each) for each in new}
 
     def _note_exits(self, api: Any) -> None:
@@ -315,7 +312,7 @@ class ContainerNode(ShellNode):
                     api.kill(self.container, name)
 
         if name == "TERM":
-            await self.remote.run(f"echo {self.pid} >{STOPPING}")
+            await self.remote.run(t"echo {self.pid} >{STOPPING}")
             await self._run_hooks("pre_stop")
         try:
             await ask_engine(send)

@@ -5,7 +5,6 @@ the relay uses the user's `ssh`, so all its settings apply.
 """
 
 import asyncio
-import shlex
 import socket
 import ssl
 import subprocess
@@ -15,6 +14,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from sunder.harness.common import limits, scratch
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.containers.endpoint import Endpoint, Tls
 
 TLS_PORT = 2376
@@ -49,7 +49,7 @@ class Relay:
         command += ["-l", address.username] if address.username else []
         command += ["-p", str(address.port)] if address.port else []
         command += ["--", address.hostname or "", "docker"]
-        command += [shlex.quote(f"--host=unix://{address.path}")] if address.path.strip("/") else []
+        command += [sh(t"--host=unix://{address.path}")] if address.path.strip("/") else []
         # In its own session, `ssh` survives Ctrl-C, after which sunder still cleans up.
         done = subprocess.run(
             [*command, "system", "dial-stdio"],

@@ -3,19 +3,20 @@
 import contextlib
 import logging
 import os
-import shlex
 import signal
 import socket
 import subprocess
 import sys
 import tempfile
 import threading
+from string.templatelib import Template
 from typing import Any, cast
 
 import paramiko
 
 from sunder.harness.common import own_processes
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.hosts.authentication import Rejected, log_in
 from sunder.harness.worlds.hosts.host_keys import HostKeys, UntrustedKey
 from sunder.harness.worlds.hosts.inventory import Host
@@ -66,7 +67,7 @@ class Connection:
             is_answered = isinstance(trouble, UntrustedKey | Rejected)
             said = self._proxy.read_errors() if self._proxy and not is_answered else ""
             self.close()
-            through = f"{host.called} cannot be reached through `{shlex.join(host.proxy)}`: {said}"
+            through = f"{host.called} cannot be reached through `{sh(t'{host.proxy}')}`: {said}"
             raise Unreachable(through if said else _explain(host, trouble)) from None
         self._transport.set_keepalive(ALIVE_S)
 
@@ -74,16 +75,16 @@ class Connection:
     def has_ended(self) -> bool:
         return not self._transport.is_active()
 
-    def start(self, command: str) -> socket.socket:
+    def start(self, command: Template) -> socket.socket:
         """Starts a command as root. Returns a socket for its input and output. Raises Unreachable.
 
         The connection is closed when the command exits.
         """
-        sudo = "sudo -n -- " if self._host.needs_sudo else ""
+        sudo = t"sudo -n -- " if self._host.needs_sudo else t""
         try:
             channel = self._transport.open_session(timeout=CONNECT_S)
             channel.set_combine_stderr(True)
-            channel.exec_command(f"{sudo}env PATH={PATH} LC_ALL=C.UTF-8 {command}")
+            channel.exec_command(sh(t"{sudo}env PATH={PATH} LC_ALL=C.UTF-8 {command}"))
         except (OSError, EOFError, _ssh.SSHException) as trouble:
             self.close()
             raise Unreachable(_explain(self._host, trouble)) from None

@@ -13,6 +13,7 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 
 from sunder.harness.common import limits, scratch
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.hosts import openssh
 from sunder.harness.worlds.hosts.inventory import Host
 
@@ -81,7 +82,7 @@ class HostKeys:
         if known:
             raise UntrustedKey(
                 f"The key of {host.called} differs from the one in {known[0].file}, so this may be another machine. "
-                f"If the host was reinstalled, run `ssh-keygen -f '{known[0].file}' -R '{self._name}'`."
+                f"If the host was reinstalled, run `{sh(t'ssh-keygen -f {known[0].file} -R {self._name}')}`."
             )
         file = Path(host.login.known_hosts_files[0]).expanduser()
         if not host.accept_new:

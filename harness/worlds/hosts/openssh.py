@@ -3,13 +3,13 @@
 import os
 import pwd
 import re
-import shlex
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from sunder.harness.common import limits, scratch
 from sunder.harness.common.errors import UsageError
+from sunder.harness.common.shell_commands import sh
 
 ANSWER_S = 60.0
 """The maximum time for a command of OpenSSH. A configuration can run other programs, with `Match exec`."""
@@ -101,7 +101,7 @@ def _ask(name: str, options: Sequence[str]) -> dict[str, list[str]]:
     if done.returncode:
         reason = " ".join(done.stderr.split())
         raise UsageError(
-            f"ssh does not know how to reach {name} ({reason}): correct this, and try `ssh {name}`"
+            f"ssh does not know how to reach {name} ({reason}): correct this, and try `{sh(t'ssh {name}')}`"
         )
     found: dict[str, list[str]] = {}
     for line in done.stdout.splitlines():
@@ -139,6 +139,6 @@ def _build_proxy(name: str, setting: dict[str, str]) -> tuple[str, ...]:
             "%p": setting["port"],
             "%r": setting["user"],
         }
-        command = re.sub("%[%hknpr]", lambda token: shlex.quote(tokens[token[0]]), command)
-        return (os.environ.get("SHELL") or "/bin/sh", "-c", f"exec {command}")
+        command = re.sub("%[%hknpr]", lambda token: sh(t"{tokens[token[0]]}"), command)
+        return (os.environ.get("SHELL") or "/bin/sh", "-c", sh(t"exec {command:raw}"))
     return ()

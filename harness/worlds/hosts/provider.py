@@ -22,7 +22,7 @@ from sunder.harness.worlds.nodes.lease import LEASE_S
 from sunder.harness.worlds.nodes.mechanism import common
 from sunder.harness.worlds.nodes.program import SITE, Program
 from sunder.harness.worlds.nodes.provider import Provider, pack
-from sunder.harness.worlds.nodes.remote import write_file
+from sunder.harness.worlds.nodes.remote import unpack, write_file
 from sunder.harness.worlds.nodes.shell_node import ShellNode
 
 LOGGER = logging.getLogger(__name__)
@@ -65,7 +65,7 @@ class Hosts(Provider):
         if SITE in program.environment.get("PYTHONPATH", ""):  # the program needs sunder's Python packages
             self._installing = self._installing or asyncio.create_task(self._install_dependencies())
             await self._installing
-        await self._unpack(shell, await asyncio.to_thread(pack, program.trees), "/")
+        await unpack(shell, await asyncio.to_thread(pack, program.trees), "/", UPLOAD_S)
         address = self._facts[node].address
         kind = ServiceNode if program.start else ShellNode
         made = self._made[node] = kind(node, address, shell, program)
@@ -123,9 +123,9 @@ class Hosts(Provider):
             LOGGER.info("%s: cleaned up after an earlier run: %s", node, undone)
         await write_file(shell, f"{agent.HOME}/host.py", Path(agent.__file__).read_bytes())
         await shell.check_output(
-            f"( cd / && exec setsid python3 -I -S {agent.HOME}/host.py hold {LEASE_S:g} "
-            f">{agent.HOME}/host.log 2>&1 </dev/null & )\n"
-            f"( for poll in $(seq 100); do [ -e {agent.LEASE} ] && exit; sleep 0.05; done; cat {agent.HOME}/host.log; false )"
+            t"( cd / && exec setsid python3 -I -S {agent.HOME}/host.py hold {LEASE_S:g} "
+            t">{agent.HOME}/host.log 2>&1 </dev/null & )\n"
+            t"( for poll in $(seq 100); do [ -e {agent.LEASE} ] && exit; sleep 0.05; done; cat {agent.HOME}/host.log; false )"
         )
         shell.lease()
 
@@ -147,27 +147,18 @@ class Hosts(Provider):
             shell = self._shells[node]
             if name not in self._facts[node].cached:
                 part = f"{agent.CACHE}/{name}.{self.run_id}"
-                await self._unpack(shell, packed[name], part)
-                await shell.run(
-                    f"python3 -m compileall -q {part}; mv -T {part} {agent.CACHE}/{name} || rm -rf {part}",
-                    UPLOAD_S,
-                )
-            await shell.check_output(f"ln -sfn {agent.CACHE}/{name} {SITE}")
+                await unpack(shell, packed[name], part, UPLOAD_S)
+                place = t"mv -T {part} {agent.CACHE}/{name} || rm -rf {part}"
+                await shell.run(t"python3 -m compileall -q {part}; {place}", UPLOAD_S)
+            await shell.check_output(t"ln -sfn {agent.CACHE}/{name} {SITE}")
 
         await concurrently(install(*each) for each in names.items())
-
-    async def _unpack(self, shell: HostShell, packed: bytes, folder: str) -> None:
-        command = f"mkdir -p {folder} && tar -xz --no-same-owner -C {folder}"
-        await shell.check_output(command, UPLOAD_S, packed)
 
 
 def _fetch(site: Path, facts: reservations.Facts) -> bytes:
     machine = None if facts.machine == platform.machine() else facts.machine
     dependencies.fetch(site, facts.python, machine)
     return pack({"/": site})
-
-
-TRY_S = 60.0
 
 
 def examine_hosts(hosts: tuple[Host, ...]) -> Diagnosis:
@@ -184,9 +175,6 @@ def examine_hosts(hosts: tuple[Host, ...]) -> Diagnosis:
 
 async def _examine(shell: HostShell) -> tuple[Check, dict[str, Support]]:
     facts = await reservations.inspect_host(shell)
-    # The script runs in new namespaces. When it ends, its iptables rules and mounts disappear.
-    sandbox = "unshare --net --mount bash -c 'ip link set lo up; bash'"
-    printed = (await shell.run(sandbox, TRY_S, diagnosis.script().encode())).output
     used = f"; in use by the run {facts.mark.run}" if facts.mark and facts.held else ""
     found = f"{facts.system}, Python {facts.python}, {facts.machine}{used}"
-    return Check(shell.host.called, found), diagnosis.supports(printed)
+    return Check(shell.host.called, found), await diagnosis.try_faults(shell)

@@ -2,7 +2,6 @@
 
 import json
 import os
-import shlex
 import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -19,12 +18,6 @@ from sunder.harness.worlds.nodes.lease import LEASE_S
 
 AGENT_S = 30.0
 PYTHON = (3, 11)
-
-MISSING = """
-for each in python3 iptables ss; do command -v $each >/dev/null || echo $each; done
-command -v dpkg-query >/dev/null || exit
-for each in {}; do dpkg-query -W -f '${{Status}}' $each 2>/dev/null | grep -q '^install ok' || echo $each; done"""
-"""Prints the programs and Debian packages that a host lacks. Without dpkg, the packages cannot be checked."""
 
 NETWORK = "cat /proc/sys/kernel/random/boot_id; readlink /proc/self/ns/net"
 """Prints what `_identify_own_network` returns on this machine."""
@@ -69,8 +62,12 @@ async def inspect_host(shell: HostShell, packages: Iterable[str] = ()) -> Facts:
         raise NodeProblem(
             f"Port {host.port} of {host.called} leads to this machine, and faults would disturb sunder itself: use another host."
         )
-    missing = (await shell.run(MISSING.format(shlex.join(packages)))).output.split()
-    if missing:
+    # Without dpkg, the packages cannot be checked.
+    lacking = t"""
+for each in python3 iptables ss; do command -v $each >/dev/null || echo $each; done
+command -v dpkg-query >/dev/null || exit
+for each in {[*packages]}; do dpkg-query -W -f '${{Status}}' $each 2>/dev/null | grep -q '^install ok' || echo $each; done"""
+    if missing := (await shell.run(lacking)).output.split():
         raise NodeProblem(f"{host.called} lacks {', '.join(missing)}: install it there (apt-get install).")
     # Every host has the addresses of the loopback interface, but the others cannot reach it there.
     usual = "" if host.address.startswith("127.") else host.address
@@ -182,9 +179,8 @@ def release_hosts(hosts: dict[str, Host], run: str) -> dict[str, str]:
 
 async def _agent(shell: HostShell, *words: str) -> dict[str, Any]:
     """Runs `host.py` on the host. The program need not be installed there."""
-    command = f"python3 -I -S - {' '.join(map(shlex.quote, words))}"
     limit_s = 5 * AGENT_S if words[0] == "free" else AGENT_S  # `free` also runs the user's own heal commands
-    reply = await shell.run(command, limit_s, Path(agent.__file__).read_bytes())
+    reply = await shell.run(t"python3 -I -S - {words}", limit_s, Path(agent.__file__).read_bytes())
     try:
         return json.loads(reply.output.strip().splitlines()[-1])
     except ValueError, IndexError:

@@ -3,41 +3,22 @@
 import asyncio
 import time
 from collections.abc import Mapping
-from shlex import quote
+from string.templatelib import Template
 from typing import ClassVar
 
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.worlds.nodes.agents.host import SERVICE
 from sunder.harness.worlds.nodes.node import POLL_S, HiddenExits, NotReady
-from sunder.harness.worlds.nodes.process_table import TREE
+from sunder.harness.worlds.nodes.process_table import list_trees
 from sunder.harness.worlds.nodes.remote import write_file
 from sunder.harness.worlds.nodes.shell_node import ShellNode
 from sunder.harness.worlds.processes import ENDING_SIGNALS, SIGNALS, Signal
 from sunder.history.cluster_state import UNSEEN
 
-FIND = r"""
-pid=$(ss -Hltnp "sport = :{port}" | sed -n 's/.*pid=\([0-9]*\).*/\1/p' | head -n 1)
-while [ "$pid" ]; do
-  parent=$(sed 's/.*) . \([0-9]*\) .*/\1/' /proc/$pid/stat)
-  [ "$parent" -gt 1 ] || break
-  pid=$parent
-done
-echo $pid
-"""
-"""Prints the PID of the service's first process.
 
-Starts at the process that listens on the client port, and goes from parent to parent until it reaches a process whose
-parent is process 1.
-"""
-
-FIND_LOG = r"""(
-server=$(ss -Hltnp "sport = :{port}" | sed -n 's/.*pid=\([0-9]*\).*/\1/p' | head -n 1)
-for each in {file} /proc/$server/fd/2 /proc/$server/fd/1 /proc/{pid}/fd/2 /proc/{pid}/fd/1; do
-  [ -f "$each" ] && echo file $(stat -Lc %s "$each") "$(readlink -f "$each")" && exit
-done
-command -v journalctl >/dev/null && sed -n 's|.*/\([^/]*\.service\).*|unit \1|p' /proc/{pid}/cgroup | head -n 1
-) 2>/dev/null"""
-"""Prints `file SIZE PATH` if the service writes its log to a file, or `unit NAME` if systemd runs it."""
+def _find_listener(port: int) -> Template:
+    """Prints the PID of the process that listens on this port."""
+    return rt"ss -Hltnp 'sport = :'{port} | sed -n 's/.*pid=\([0-9]*\).*/\1/p' | head -n 1"
 
 
 class ServiceNode(ShellNode):
@@ -72,7 +53,13 @@ class ServiceNode(ShellNode):
     async def _find_log(self) -> None:
         """Finds out where the service writes its log, and how long this log was before the test."""
         named = next(iter(self.program.logs), "")
-        script = FIND_LOG.format(file=quote(named), pid=self.pid, port=self.program.port)
+        script = rt"""(
+server=$({_find_listener(self.program.port)})
+for each in {named} /proc/$server/fd/2 /proc/$server/fd/1 /proc/{self.pid}/fd/2 /proc/{self.pid}/fd/1; do
+  [ -f "$each" ] && echo file $(stat -Lc %s "$each") "$(readlink -f "$each")" && exit
+done
+command -v journalctl >/dev/null && sed -n 's|.*/\([^/]*\.service\).*|unit \1|p' /proc/{self.pid}/cgroup | head -n 1
+) 2>/dev/null"""
         match (await self.remote.run(script)).output.strip().split(" ", 2):
             case ["file", size, path]:
                 self.log_file, self._skipped = path, int(size)
@@ -87,19 +74,17 @@ class ServiceNode(ShellNode):
         self.log_sizes[known:] = [(at_ns, size - self._skipped) for at_ns, size in self.log_sizes[known:]]
         return HiddenExits()
 
-    def _print_log(self, offset: int) -> str:
+    def _print_log(self, offset: int) -> Template:
         if self._unit:
-            journal = (
-                f"journalctl --no-pager -qo cat -u {quote(self._unit)} --since @{self._began.strip()[:-3]}"
-            )
-            return f"{journal} 2>/dev/null | tail -c +{offset + 1}"
+            journal = t"journalctl --no-pager -qo cat -u {self._unit} --since @{self._began.strip()[:-3]}"
+            return t"{journal} 2>/dev/null | tail -c +{offset + 1}"
         if not self.log_file:
             raise NodeProblem(
                 "sunder found no log of the service: name its file in `sunder.Diagnostics(logs=...)`"
             )
         if self.has_log_shrunk:
             raise NodeProblem(f"{self.log_file} was emptied or rotated during the run")
-        return f"tail -c +{self._skipped + offset + 1} {quote(self.log_file)}"
+        return t"tail -c +{self._skipped + offset + 1} {self.log_file}"
 
     async def detect_restart(self) -> str | None:
         if await self.state() != "dead" or not await self._find():
@@ -120,8 +105,8 @@ class ServiceNode(ShellNode):
             # Stop the service too, because the service manager might restart a killed program immediately.
             await self._manage(self.program.stop)
 
-    def _define_send(self) -> str:
-        return f"{TREE} tree {self.pid}; send() {{ kill -$1 $tree; }};"
+    def _define_send(self) -> Template:
+        return t"{list_trees(self.pid)} send() {{ kill -$1 $tree; }};"
 
     async def stays_dead(self) -> bool:
         return False  # the service manager may start it again
@@ -135,14 +120,20 @@ class ServiceNode(ShellNode):
     async def _manage(self, command: str) -> None:
         # Remove SUNDER_RUN from the environment. At the end of the run, the host kills all processes that have this
         # variable.
-        reply = await self.remote.run(
-            f"env -u SUNDER_RUN bash -c {quote(command)}", self.program.restart_seconds
-        )
+        reply = await self.remote.run(t"env -u SUNDER_RUN bash -c {command}", self.program.restart_seconds)
         if reply.status:
             raise NotReady(f"{self.name}: `{command}` failed: {reply.output.strip()[-300:]}")
 
     async def _find(self) -> int:
-        reply = await self.remote.run(FIND.format(port=self.program.port))
+        """Returns the PID of the service's first process: the listener, or its ancestor whose parent is process 1."""
+        reply = await self.remote.run(rt"""
+pid=$({_find_listener(self.program.port)})
+while [ "$pid" ]; do
+  parent=$(sed 's/.*) . \([0-9]*\) .*/\1/' /proc/$pid/stat)
+  [ "$parent" -gt 1 ] || break
+  pid=$parent
+done
+echo $pid""")
         if pid := int(reply.output.strip() or 0):
             self.pid = pid
             self._started = (await self._stat())[1]

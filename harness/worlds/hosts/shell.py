@@ -2,13 +2,14 @@
 
 import asyncio
 import contextlib
-import shlex
 import socket
 from collections.abc import Awaitable, Callable, Collection
 from concurrent.futures import wait
+from string.templatelib import Template
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.hosts.connection import Connection, Unreachable
 from sunder.harness.worlds.hosts.inventory import Host
 from sunder.harness.worlds.nodes.agents.host import LEASE, MARK
@@ -17,12 +18,6 @@ from sunder.harness.worlds.nodes.remote import Remote, RemoteBroken
 
 WORK_S = 300.0
 """The maximum time for one piece of work on all hosts."""
-
-RENEWING = f"while read -r line; do grep -qF RUN {MARK} && ! flock -n {MARK} true || exec echo expired; touch {LEASE}; done"
-"""A shell command that runs on the host. It renews the lease whenever it reads a line.
-
-It prints `expired` and exits if the host is no longer reserved for the run.
-"""
 
 
 class HostShell(Remote):
@@ -38,11 +33,15 @@ class HostShell(Remote):
         self._lease: Lease | None = None
 
     def lease(self) -> None:
-        """Renews the lease of the host every few seconds from now on."""
+        """Renews the lease of the host every few seconds from now on, until its reservation has expired."""
         if self._lease is not None:
             self._lease.ended.set()
-        command = f"bash -c {shlex.quote(RENEWING.replace('RUN', shlex.quote(self._run)))}"
-        self._lease = Lease(self.host.called, lambda: Connection(self.host).start(command))
+        renewing = t"while read -r line; do {self._is_reserved()} || exec echo expired; touch {LEASE}; done"
+        self._lease = Lease(self.host.called, lambda: Connection(self.host).start(t"bash -c {sh(renewing)}"))
+
+    def _is_reserved(self) -> Template:
+        # `grep` must come first, because `flock` would create the file if it is missing.
+        return t"grep -qF {self._run} {MARK} && ! flock -n {MARK} true"
 
     @property
     def is_leased(self) -> bool:
@@ -69,9 +68,9 @@ class HostShell(Remote):
     def connect(self) -> socket.socket:
         if self.closed:
             raise RemoteBroken(f"the shell on {self.host.called} is closed")
-        mark = f"SUNDER_RUN={shlex.quote(self._run)} " if self._run else ""
+        mark = t"SUNDER_RUN={self._run} " if self._run else t""
         self._connection = Connection(self.host)
-        return self._connection.start(f"{mark}bash --noprofile --norc")
+        return self._connection.start(t"{mark}bash --noprofile --norc")
 
     def _is_usable(self) -> bool:
         # If the lease thread has ended, open a new shell. `_open` then checks whether the host is still reserved.
@@ -90,9 +89,7 @@ class HostShell(Remote):
             ) from None
         if self._lease is None:
             return
-        # `grep` must come first, because `flock` would create the file if it is missing.
-        reserved = await self._ask(f"grep -qF {shlex.quote(self._run)} {MARK} && ! flock -n {MARK} true")
-        if reserved.status:
+        if (await self._ask(self._is_reserved())).status:
             raise RemoteBroken(
                 f"The reservation of {self.host.called} has expired, because this machine could not renew it in time: check the network "
                 "connection and that this machine does not sleep, then run again."

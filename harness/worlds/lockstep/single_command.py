@@ -4,7 +4,6 @@ import os
 import re
 import resource
 import select
-import shlex
 import shutil
 import stat
 import sys
@@ -20,6 +19,7 @@ from msgspec.structs import replace
 from sunder.harness.common import scratch, screen
 from sunder.harness.common.dates import Date, to_epoch_ns
 from sunder.harness.common.errors import MachineProblem, UsageError
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.lockstep import doctor, roots, stalls
 from sunder.harness.worlds.lockstep.blueprint import RESOLVER
 from sunder.history import plural
@@ -148,7 +148,7 @@ def _explain_missing(program: str) -> str:
         return f"{program} is no program: check its name and your PATH"
     if os.statvfs(program).f_flag & os.ST_NOEXEC:
         return f"{program} cannot run, because its folder is mounted with noexec: copy it to another folder"
-    return f"{program} is not executable: run `chmod +x {shlex.quote(program)}`"
+    return f"{program} is not executable: run `{sh(t'chmod +x {program}')}`"
 
 
 def _describe_machine() -> Machine:

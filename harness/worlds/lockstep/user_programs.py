@@ -5,13 +5,14 @@ folder PROGRAMS instead, which leads to each program that the rest of it would n
 """
 
 import os
-import shlex
 import shutil
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
+from string.templatelib import Template
 
 from sunder.harness.common import limits
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.worlds.nodes.programs import PATH, PROGRAMS
 
 PYTHONS = ("python", "python3")
@@ -39,19 +40,19 @@ def plan_folder(programs: Mapping[str, Path]) -> tuple[dict[str, str], dict[str,
 
     A script or the Python of a virtual environment would look for its files beside a link. So a script starts it.
     """
-    links, scripts = dict[str, str](), dict[str, str]()
+    links, scripts = dict[str, str](), dict[str, Template]()
     # A script that wraps a program of its own name looks for that in PATH, and must not find itself again.
-    real_path = f"PATH=${{PATH//'{PROGRAMS}'/{shlex.quote(os.pathsep.join(os.get_exec_path()))}}}"
+    real_path = t"PATH=${{PATH//'{PROGRAMS:raw}'/{os.pathsep.join(os.get_exec_path())}}}"
     for name, file in programs.items():
-        place, start = f"{PROGRAMS}/{name}", f'exec {shlex.quote(str(file))} "$@"'
+        place, start = f"{PROGRAMS}/{name}", t'exec {file} "$@"'
         if _is_script(file):
-            sourced = f'[ "${{BASH_SOURCE-}}" = "$0" ] || {{ . {shlex.quote(str(file))}; return; }}'
-            scripts[place] = f"#!/bin/bash\n{sourced}\n{real_path} {start}\n"
+            sourced = t'[ "${{BASH_SOURCE-}}" = "$0" ] || {{ . {file}; return; }}'
+            scripts[place] = t"#!/bin/bash\n{sourced}\n{real_path} {start}\n"
         elif (file.parent.parent / "pyvenv.cfg").exists():
-            scripts[place] = f"#!/bin/sh\n{start}\n"
+            scripts[place] = t"#!/bin/sh\n{start}\n"
         else:
             links[place] = str(file)
-    return links, {place: text.encode() for place, text in scripts.items()}
+    return links, {place: sh(script).encode() for place, script in scripts.items()}
 
 
 def _list_names(path: Iterable[str]) -> dict[str, list[str]]:

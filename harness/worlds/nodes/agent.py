@@ -2,9 +2,9 @@
 
 import json
 import secrets
-import shlex
 from functools import cache
 from pathlib import Path
+from string.templatelib import Template
 from typing import Any
 
 from sunder import machine
@@ -13,9 +13,9 @@ from sunder.harness.worlds.nodes import agents
 from sunder.harness.worlds.nodes.node import RunningNode
 from sunder.harness.worlds.nodes.program import FOLDER, HOME
 from sunder.harness.worlds.nodes.provider import pack
-from sunder.harness.worlds.nodes.remote import print_file
+from sunder.harness.worlds.nodes.remote import print_file, unpack
 
-PYTHON = "python3 -S -E"
+PYTHON = ("python3", "-S", "-E")
 """The agents must ignore the database's PYTHONPATH, because the built-in store has its own package `sunder` there."""
 
 ANSWER_S = 15
@@ -37,35 +37,32 @@ class Agent:
 
         Its name must not look like a log file's, or its errors would be blamed on the database.
         """
-        self._mark = f"{self.folder}/{'pid' if outlives_shell else 'shell.$$'}"
+        self._mark = t"{self.folder}/pid" if outlives_shell else t"{self.folder}/shell.$$"
 
     async def install(self) -> None:
         """Copies all agents to the node, unless its present shell has done so."""
         remote = self.node.remote
-        if (await remote.run(f'[ -n "$has_agents" ] && [ -d {HOME}/agents ]')).status:
-            await remote.check_output(
-                f"mkdir -p {HOME} && tar -xz --no-same-owner -C {HOME}", content=pack_agents()
-            )
+        if (await remote.run(t'[ -n "$has_agents" ] && [ -d {HOME}/agents ]')).status:
+            await unpack(remote, pack_agents(), HOME)
             await remote.run("has_agents=1")
 
     async def start(self, *arguments: str) -> None:
         """Starts the program. It gets the PID of the node's shell, the agent's folder, and these arguments."""
-        words = shlex.join(arguments)
         await self.end()
         await self.install()
         # Use a subshell, because bash would otherwise print a message when the program is killed.
         await self.node.remote.check_output(
-            f"rm -rf {self.folder} && mkdir -p {self.folder} && : >{self._mark} && "
-            f"mkfifo -m 600 {self.folder}/requests {self.folder}/replies && "
-            f"( cd {HOME}; setsid {PYTHON} -m agents.{self.module} $$ {self.folder} {words} "
-            f"</dev/null >{self.output} 2>&1 & echo $! >{self.folder}/pid )"
+            t"rm -rf {self.folder} && mkdir -p {self.folder} && : >{self._mark} && "
+            t"mkfifo -m 600 {self.folder}/requests {self.folder}/replies && "
+            t"( cd {HOME}; setsid {PYTHON} -m agents.{self.module} $$ {self.folder} {arguments} "
+            t"</dev/null >{self.output} 2>&1 & echo $! >{self.folder}/pid )"
         )
 
     async def end(self) -> None:
         """Ends the program if it is running, and waits until it has undone its changes."""
         await self.node.remote.run(
-            f"pid=$(cat {self.folder}/pid 2>/dev/null) && kill $pid 2>/dev/null && "
-            "while [ -e /proc/$pid/exe ]; do sleep 0.01; done"
+            t"pid=$(cat {self.folder}/pid 2>/dev/null) && kill $pid 2>/dev/null && "
+            t"while [ -e /proc/$pid/exe ]; do sleep 0.01; done"
         )
 
     async def ensure_running(self) -> bool:
@@ -75,24 +72,24 @@ class Agent:
         await self.start()
         return True
 
-    def _exists(self) -> str:
+    def _exists(self) -> Template:
         """Returns a shell command that succeeds if the program is running. A program that does not outlive its shell
         counts only if the current shell has started it.
 
         The command runs often, so it starts no process.
         """
-        return f"[ -e {self._mark} ] && {{ read -r pid <{self.folder}/pid && kill -0 $pid; }} 2>/dev/null"
+        return t"[ -e {self._mark} ] && {{ read -r pid <{self.folder}/pid && kill -0 $pid; }} 2>/dev/null"
 
     async def ask(self, **request: object) -> dict[str, Any]:
         """Sends a request and returns the answer. Raises NodeProblem if this fails."""
         token = secrets.token_hex(8)
-        line = shlex.quote(f"{token} {json.dumps(request)}")
+        line = f"{token} {json.dumps(request)}"
         printed = await self.node.remote.check_output(
-            f"{self._exists()} && {{ printf '%s\\n' {line} >&8; "
-            f'while read -r -t {ANSWER_S} -u 9 token; do [ "$token" = {token} ] && break; done; }} '
-            f"8<>{self.folder}/requests 9<>{self.folder}/replies; "
-            f'[ "$token" = {token} ] && {print_file(f"{self.folder}/answer")} || '
-            f'echo "it does not answer. Its log ends: $(tail -n 1 {self.output})"'
+            t"{self._exists()} && {{ printf '%s\\n' {line} >&8; "
+            t'while read -r -t {ANSWER_S} -u 9 token; do [ "$token" = {token} ] && break; done; }} '
+            t"8<>{self.folder}/requests 9<>{self.folder}/replies; "
+            t'[ "$token" = {token} ] && {print_file(f"{self.folder}/answer")} || '
+            t'echo "it does not answer. Its log ends: $(tail -n 1 {self.output})"'
         )
         return self.read(printed)
 

@@ -1,9 +1,9 @@
 """Collects the lines that a node's programs write through the Antithesis SDK. The SDK truncates its file when it starts."""
 
-import shlex
 import time
 from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
+from string.templatelib import Template
 
 from sunder.harness.core.logs.assertions import read_assertions
 from sunder.harness.worlds.nodes.agents import logs
@@ -11,9 +11,9 @@ from sunder.harness.worlds.nodes.program import SDK_FOLDER, SDK_OUTPUT
 from sunder.history.alarms import CONTROL_ASSERTION, GAP
 
 
-def call_agent(*arguments: str) -> str:
+def call_agent(*arguments: str) -> Template:
     """Returns the command that runs agents/logs.py. The command includes the source, because some helper containers lack it."""
-    return shlex.join(["python3", "-IS", "-c", Path(logs.__file__).read_text(), *arguments])
+    return t"python3 -IS -c {Path(logs.__file__).read_text()} {arguments}"
 
 
 def list_paths(variables: Iterable[str], folder: str) -> list[str]:

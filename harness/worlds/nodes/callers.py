@@ -5,7 +5,7 @@ import re
 from sunder.harness.core.spec.running_world import Callers
 from sunder.harness.worlds.nodes.remote import print_file
 
-PRINT_TABLES = f"ss -Htni state listening state established && {print_file('/proc/net/snmp')}"
+PRINT_TABLES = t"ss -Htni state listening state established && {print_file('/proc/net/snmp')}"
 
 SSH = "22"
 

@@ -7,7 +7,6 @@ using it already.
 
 import base64
 import re
-import shlex
 import struct
 import time
 from collections.abc import Sequence
@@ -15,7 +14,7 @@ from typing import NamedTuple
 
 from sunder.checkers.health.crashes import HELPER_NS
 from sunder.checkers.health.origins import FATAL_SIGNALS, is_provoked
-from sunder.harness.worlds.nodes.process_table import TREE, WRAPPERS
+from sunder.harness.worlds.nodes.process_table import WRAPPERS, list_trees
 from sunder.harness.worlds.nodes.remote import Remote
 from sunder.harness.worlds.processes import describe_signal
 from sunder.history.alarms import Child, Exit
@@ -133,11 +132,11 @@ class AccountedChildren(Children):
         if not (self.is_proved or is_dead) and self._attempts < ATTEMPTS_MAX:
             self._attempts += 1
             await self._enable(first)
-        trees = "" if is_dead else "".join(f"tree {each}; " for each in sorted({first, server}))
+        roots = () if is_dead else sorted({first, server})
         reply = await self._remote.run(
-            f'{{ {TREE} {trees} for each in $tree; do line=; read -rd "" line </proc/$each/status; '
-            "[[ $line =~ NSpid:[[:blank:]0-9]+ ]] && echo $BASH_REMATCH; done; "
-            f"echo '#'; tail -c +{self._read + 1} {self._file} | base64 -w0; }} 2>/dev/null"
+            t'{{ {list_trees(*roots)} for each in $tree; do line=; read -rd "" line </proc/$each/status; '
+            t"[[ $line =~ NSpid:[[:blank:]0-9]+ ]] && echo $BASH_REMATCH; done; "
+            t"echo '#'; tail -c +{self._read + 1} {self._file} | base64 -w0; }} 2>/dev/null"
         )
         listed, _, encoded = reply.output.partition("#")
         pids = {int(own[0]): int(own[-1]) for own in map(str.split, re.findall(r"NSpid: (.+)", listed))}
@@ -149,10 +148,10 @@ class AccountedChildren(Children):
         return self._select_own(content[:size])
 
     async def _enable(self, first: int) -> None:
-        command = shlex.join(["python3", "-IS", "-c", ENABLE, self._file])
+        command = t"python3 -IS -c {ENABLE} {self._file}"
         if self._is_outside:  # a container with `pid: host` has no namespace of its own
-            command = f"grep -q '^NSpid.*\\s1$' /proc/{first}/status && nsenter -t {first} -p {command}"
-        await self._remote.run(f"{{ : >>{self._file}; {command}; }} 2>/dev/null")
+            command = t"grep -q '^NSpid.*\\s1$' /proc/{first}/status && nsenter -t {first} -p {command}"
+        await self._remote.run(t"{{ : >>{self._file}; {command}; }} 2>/dev/null")
 
     def _select_own(self, records: bytes) -> list[End]:
         """Returns the exits of the program's own processes among the accounting records.

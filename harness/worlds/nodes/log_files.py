@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from operator import eq
 from pathlib import PurePosixPath
-from shlex import join, quote
+from string.templatelib import Template
 
 from sunder.harness.core.spec.running_world import Output, Written
 from sunder.harness.worlds.nodes.remote import Remote
@@ -25,7 +25,7 @@ CANDIDATES_MAX = 200
 ANCHOR_BYTES = 200
 COMPRESSED = (".gz", ".zip", ".zst", ".xz", ".bz2")
 
-LIMITED = "timeout -s KILL 3"
+LIMITED = t"timeout -s KILL 3"
 """Ends a command that hangs, because a fault has stopped the disk."""
 
 _PID_SUFFIX = r".*/[^/]*[^/0-9.]\.[0-9]+"
@@ -136,7 +136,7 @@ class ShellLogFiles(LogFiles):
 
     async def poll(
         self,
-        processes: str,
+        processes: Template,
         root: str,
         named: Sequence[str],
         folders: Sequence[str],
@@ -172,18 +172,17 @@ class ShellLogFiles(LogFiles):
             self.diverted = own.partition(":")[0]
 
     async def _candidates(
-        self, processes: str, root: str, folders: Sequence[str]
+        self, processes: Template, root: str, folders: Sequence[str]
     ) -> tuple[list[str], dict[int, str]]:
         """Returns the files that may be logs, among those that are open and those in the folders.
 
         Also returns the standard error of each process.
         """
-        find_paths = "for each in $tree; do grep -aoz 'log_path=/[^:, ]*' /proc/$each/environ; done; "
+        find_paths = t"for each in $tree; do grep -aoz 'log_path=/[^:, ]*' /proc/$each/environ; done;"
         reply = await self._remote.run(
-            f"{{ {processes}\nset --; for each in $tree; do set -- $@ /proc/$each/fd /proc/$each/cwd; done; "
-            "[ $# = 0 ] || find $@ -maxdepth 1 '(' -lname '/*' -o -name 2 ')' -printf '%p %l\\n'; "
-            + (find_paths if folders else "")
-            + "} 2>/dev/null"
+            t"{{ {processes}\nset --; for each in $tree; do set -- $@ /proc/$each/fd /proc/$each/cwd; done; "
+            t"[ $# = 0 ] || find $@ -maxdepth 1 '(' -lname '/*' -o -name 2 ')' -printf '%p %l\\n'; "
+            t"{find_paths if folders else ()} }} 2>/dev/null"
         )
         links = re.findall(r"(?m)^/proc/\S+/(\d+|cwd) (/(?!dev/|proc/|sys/|memfd:).*)$", reply.output)
         errors = {int(pid): path for pid, path in re.findall(r"(?m)^/proc/(\d+)/fd/2 (.+)$", reply.output)}
@@ -196,21 +195,20 @@ class ShellLogFiles(LogFiles):
         if folders:
             used = [path for name, path in links if name == "cwd" and path != "/"]
             used += re.findall(r"log_path=(/[^\0]*)/", reply.output)
-            places = join(f"{root}{each}/" for each in dict.fromkeys([*folders, *used]))
+            places = [f"{root}{each}/" for each in dict.fromkeys([*folders, *used])]
             reply = await self._remote.run(
-                f"{LIMITED} find {places} -xdev -maxdepth 3 -type f -size +0 -regextype posix-extended "
-                f"-regex {quote(f'{LOG_NAME}|{_PID_SUFFIX}')} -printf '%T@ %p\\n' 2>/dev/null | sort -rn | cut -d' ' -f2-"
+                t"{LIMITED} find {places} -xdev -maxdepth 3 -type f -size +0 -regextype posix-extended "
+                t"-regex {f'{LOG_NAME}|{_PID_SUFFIX}'} -printf '%T@ %p\\n' 2>/dev/null | sort -rn | cut -d' ' -f2-"
             )
             found += [each.removeprefix(root) for each in reply.output.splitlines()]
         found = [each for each in found if each in self._stderr or not DATA_NAME.search(each)]
         return found[:CANDIDATES_MAX], errors
 
     async def _read_all(self, root: str, paths: Sequence[str], named: Sequence[str], known: str) -> None:
-        patterns = " ".join(root + re.sub(r"([^\w/*?.-])", r"\\\1", each) for each in named)
-        stat = f"{LIMITED} stat -Lc"
+        stat = t"{LIMITED} stat -Lc"
         reply = await self._remote.run(
-            f"{{ date +%s.%N; {stat} 'named %F %i %s %.3W %.3Y %n' {patterns}; "
-            f"{stat} 'found %F %i %s %.3W %.3Y %n' {join(root + each for each in paths)}; }} 2>/dev/null"
+            t"{{ date +%s.%N; {stat} 'named %F %i %s %.3W %.3Y %n' {[root + each for each in named]:glob}; "
+            t"{stat} 'found %F %i %s %.3W %.3Y %n' {[root + each for each in paths]}; }} 2>/dev/null"
         )
         now = re.match(r"[\d.]+", reply.output)
         began = float(now[0] if now else 0) - (time.monotonic_ns() - self._began_ns) / 1e9
@@ -239,7 +237,7 @@ class ShellLogFiles(LogFiles):
         if is_replaced:
             file.read, file.inode, file.anchor = 0, inode, b""
         if file.read < size != file.tried and not file.is_log:
-            head = await self._remote.run(f"{LIMITED} head -c {HEAD_BYTES} {quote(place)} 2>/dev/null")
+            head = await self._remote.run(t"{LIMITED} head -c {HEAD_BYTES} {place} 2>/dev/null")
             file.is_log, file.tried = is_log(path, head.output), size if head.output else 0
             if not file.is_log and head.output and (size >= HEAD_BYTES or "\0" in head.output):
                 self._data.add(path)
@@ -250,14 +248,14 @@ class ShellLogFiles(LogFiles):
         return file.anchor and await self._part(place, file.read - len(file.anchor), len(file.anchor))
 
     async def _part(self, place: str, skipped: int, count: int) -> bytes:
-        part = f"{LIMITED} tail -c +{skipped + 1} {quote(place)} 2>/dev/null | head -c {count}"
-        return b64decode((await self._remote.run(f"{part} | base64 -w0")).output)
+        part = t"{LIMITED} tail -c +{skipped + 1} {place} 2>/dev/null | head -c {count}"
+        return b64decode((await self._remote.run(t"{part} | base64 -w0")).output)
 
     async def _read_rotated(self, path: str, place: str, file: _File, changed_ns: int) -> None:
         """Copies the rest of a log that was renamed or copied, and the parts that were rotated after it."""
         folder, name = PurePosixPath(place).parent, PurePosixPath(place).name
         reply = await self._remote.run(
-            f"{LIMITED} find {quote(f'{folder}/')} -maxdepth 1 -type f -printf '%T@ %i %s %f\\n' 2>/dev/null | sort -n"
+            t"{LIMITED} find {folder}/ -maxdepth 1 -type f -printf '%T@ %i %s %f\\n' 2>/dev/null | sort -n"
         )
         is_found = False
         for inode, size, other in re.findall(r"(?m)^[\d.]+ (\d+) (\d+) (.+)$", reply.output):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
+from string.templatelib import Template
 from typing import Any, ClassVar
 
 from sunder.harness.common.tasks import from_each
@@ -21,7 +22,7 @@ class Mechanism:
     """The Linux capabilities that containers need besides NET_ADMIN, without the prefix CAP_."""
     devices: ClassVar[tuple[str, ...]] = ()
     """The device files that containers need."""
-    probe: ClassVar[str]
+    probe: ClassVar[Template]
     """A bash script that finds out what works on a machine. It may create empty iptables chains."""
 
     nodes: Mapping[str, RunningNode]
@@ -47,7 +48,7 @@ class Mechanism:
 
     async def set_up(self) -> None:
         """Prepares every node before the system under test starts. Raises NodeProblem if this fails."""
-        script = f"( {self.probe}\n) 2>/dev/null"
+        script = t"( {self.probe}\n) 2>/dev/null"
         replies = await from_each(self.nodes.values(), lambda node: node.remote.run(script))
         self.supported = common({name: self.supports(reply.output) for name, reply in replies.items()})
 

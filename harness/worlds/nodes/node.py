@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import re
-import shlex
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
@@ -11,6 +10,7 @@ from pathlib import PurePosixPath
 from typing import IO, ClassVar, NamedTuple
 
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.running_world import Reply, State
 from sunder.harness.worlds import processes
 from sunder.harness.worlds.nodes.assertion_files import AssertionFiles
@@ -369,7 +369,7 @@ class RunningNode(ABC):
     async def execute(self, command: Sequence[str]) -> Reply:
         """Runs a command on the machine or in the container of the program, in the program's folder and with its
         environment variables."""
-        if not _STOPPING.search(shlex.join(command)):
+        if not _STOPPING.search(sh(t"{command}")):
             return await self.run_command(command)
         self._commanded_ns = NEVER
         try:
@@ -655,7 +655,7 @@ class RunningNode(ABC):
         if self.tunnel_port:
             # Connect from the node itself, because a tunnel accepts connections even if the program does not.
             port = f"/dev/tcp/{self.address}/{self.program.port}"
-            return (await self.remote.run(f"( exec 3<>{port} ) 2>/dev/null")).status != 0
+            return (await self.remote.run(t"( exec 3<>{port} ) 2>/dev/null")).status != 0
         return bool(await connection_problem(*self.endpoint))
 
 

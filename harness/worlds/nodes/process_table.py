@@ -2,23 +2,27 @@
 
 import re
 from pathlib import PurePosixPath
+from string.templatelib import Template
 from typing import NamedTuple, Protocol
 
 from sunder.harness.worlds.nodes.callers import PRINT_TABLES, Callers, read_callers
 from sunder.harness.worlds.nodes.remote import Remote, print_file
 
-TREE = """
+WRAPPERS = frozenset({"sh", "ash", "dash", "bash", "zsh", "busybox", "supervisord", "runsv", "supervise"})
+"""Programs that may restart a server, but never decide to stop it. A manager such as Patroni does both."""
+
+
+def list_trees(*pids: int) -> Template:
+    """Returns bash code that puts these processes and all their descendants into the variable `tree`. The bash function
+    `tree PID` then adds more."""
+    return t"""
 tree=
-tree() {
+tree() {{
   local list each children
   tree+=" $1"
   for list in /proc/$1/task/*/children; do children=; read -r children <$list; for each in $children; do tree $each; done; done
-}
-"""
-"""A bash function that adds a process and all its descendants to the variable `tree`."""
-
-WRAPPERS = frozenset({"sh", "ash", "dash", "bash", "zsh", "busybox", "supervisord", "runsv", "supervise"})
-"""Programs that may restart a server, but never decide to stop it. A manager such as Patroni does both."""
+}}
+for each in {pids}; do tree $each; done;"""
 
 
 class Server(NamedTuple):
@@ -66,21 +70,23 @@ class ShellProcessTable:
         self._remote = remote
 
     async def find_server(self, port: int) -> Server | None:
-        listed = await self._list(f"-pe 'sport = :{port}'")
-        stats = {int(pid): await self._stat(int(pid)) for pid in {*re.findall(r"pid=(\d+)", listed)}}
+        listed = await self._list("-pe", f"sport = :{port}")
+        stats = {
+            int(pid): await read_stat(self._remote, int(pid)) for pid in {*re.findall(r"pid=(\d+)", listed)}
+        }
         if not (ages := [(int(fields[19]), pid) for pid, fields in stats.items() if fields]):
             return None
         started, pid = min(ages)
         parent, session = int(stats[pid][1]), stats[pid][3]
         programs = await self._name(parent)
         # A process in another session than its parent is a daemon. The parent may have adopted it without starting it.
-        is_child = (await self._stat(parent))[3:4] == [session]
+        is_child = (await read_stat(self._remote, parent))[3:4] == [session]
         is_wrapped = "s6-supervise" in programs or (is_child and bool(programs & WRAPPERS))
         return Server(started, pid, frozenset(re.findall(r"ino:(\d+)", listed)), is_wrapped)
 
     async def list_elders(self, first: int, server: Server) -> list[Elder]:
-        tree = (await self._remote.run(f"{{ {TREE} tree {first}; echo $tree; }} 2>/dev/null")).output
-        stats = {int(pid): await self._stat(int(pid)) for pid in re.findall(r"\d+", tree)}
+        tree = (await self._remote.run(t"{{ {list_trees(first)} echo $tree; }} 2>/dev/null")).output
+        stats = {int(pid): await read_stat(self._remote, int(pid)) for pid in re.findall(r"\d+", tree)}
         alive = {pid: int(fields[19]) for pid, fields in stats.items() if fields and fields[0] != "Z"}
         return [
             Elder(await self._name(pid), await self._has_socket(pid))
@@ -89,31 +95,32 @@ class ShellProcessTable:
         ]
 
     async def list_ports(self) -> frozenset[int]:
-        return frozenset(map(int, re.findall(r"(?m)^LISTEN +\d+ +\d+ +\S+:(\d+) ", await self._list(""))))
+        return frozenset(map(int, re.findall(r"(?m)^LISTEN +\d+ +\d+ +\S+:(\d+) ", await self._list())))
 
     async def is_alive(self, server: Server) -> bool:
-        fields = await self._stat(server.pid)
+        fields = await read_stat(self._remote, server.pid)
         return bool(fields) and fields[0] != "Z" and int(fields[19]) == server.started
 
     async def list_callers(self) -> Callers | None:
         return read_callers((await self._remote.run(PRINT_TABLES)).output)
 
-    async def _list(self, options: str) -> str:
-        listed = (await self._remote.run(f"ss -Hltn {options} 2>/dev/null")).output
+    async def _list(self, *options: str) -> str:
+        listed = (await self._remote.run(t"ss -Hltn {options} 2>/dev/null")).output
         # Start scripts often run a temporary server that only they can reach.
         return re.sub(r"(?m)^.* (127\.[\d.]+|\[::1]|\[::ffff:127\.[\d.]+]):\d+ .*$", "", listed)
 
     async def _has_socket(self, pid: int) -> bool:
         """Whether a process has a socket open. Also returns True if its file descriptors cannot be read."""
-        files = (await self._remote.run(f"readlink /proc/{pid}/fd/* 2>/dev/null")).output
+        files = (await self._remote.run(t"readlink /proc/{pid}/fd/* 2>/dev/null")).output
         return "socket:" in files or not files
 
     async def _name(self, pid: int) -> set[str]:
-        names = await self._remote.run(f"{{ readlink /proc/{pid}/exe; cat /proc/{pid}/comm; }} 2>/dev/null")
+        names = await self._remote.run(t"{{ readlink /proc/{pid}/exe; cat /proc/{pid}/comm; }} 2>/dev/null")
         return {PurePosixPath(each).name for each in names.output.splitlines()}
 
-    async def _stat(self, pid: int) -> list[str]:
-        """Returns the fields of /proc/PID/stat that follow the name, or [] if there is no such process."""
-        reply = await self._remote.run(f"{print_file(f'/proc/{pid}/stat')} 2>/dev/null")
-        fields = reply.output.rpartition(")")[2].split()
-        return fields if len(fields) > 19 else []
+
+async def read_stat(remote: Remote, pid: int) -> list[str]:
+    """Returns the fields of /proc/PID/stat that follow the name, or [] if there is no such process."""
+    reply = await remote.run(t"{print_file(f'/proc/{pid}/stat')} 2>/dev/null")
+    fields = reply.output.rpartition(")")[2].split()  # the name may contain spaces and parentheses
+    return fields if len(fields) > 19 else []

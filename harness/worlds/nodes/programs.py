@@ -1,7 +1,6 @@
 """Turns the class of a database into the program of each node: its command, files, environment and releases."""
 
 import re
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
@@ -10,6 +9,7 @@ from pathlib import Path, PurePosixPath
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.paths import find_copy
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.core.spec.client import Node, describe
 from sunder.harness.core.spec.database import DIRECTORY, Database, list_options
 from sunder.harness.core.spec.parts import Deployment, Diagnostics, Membership, Releases, Timing
@@ -250,11 +250,11 @@ def _together(commands: Mapping[str, str]) -> str:
     loop, but runs once at each start of the node.
     """
     kept = (
-        f"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command}\n); "
-        f"set -- $? {shlex.quote(name)}; "
-        f"[ $1 = 0 ] && [ ! -e {BEGUN} -o -e {BEGUN}-after-{number} ] && : >{BEGUN}-after-{number} && break; "
-        "echo $2 ended with status $1, and starts again; "
-        f"echo $1 $2 >>{PurePosixPath(ENDED).name}; sleep 1; done &"
+        t"while :; do ( export {SDK_OUTPUT}={ASSERTIONS}/program-$BASHPID; {command:raw}\n); "
+        t"set -- $? {name}; "
+        t"[ $1 = 0 ] && [ ! -e {BEGUN} -o -e {BEGUN}-after-{number} ] && : >{BEGUN}-after-{number} && break; "
+        t"echo $2 ended with status $1, and starts again; "
+        t"echo $1 $2 >>{PurePosixPath(ENDED).name}; sleep 1; done &"
         for number, (name, command) in enumerate(commands.items())
     )
-    return "\n".join([*kept, "wait"])
+    return "\n".join([*map(sh, kept), "wait"])

@@ -3,11 +3,12 @@
 import asyncio
 import copy
 import secrets
-import shlex
 import socket
+from string.templatelib import Template
 
 from sunder.harness.common import limits
 from sunder.harness.common.errors import NodeProblem
+from sunder.harness.common.shell_commands import Script, sh
 from sunder.harness.core.spec.running_world import Reply
 
 TIMEOUT_S = 20.0
@@ -38,9 +39,10 @@ class Remote:
         self._one_command = asyncio.Lock()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
-    async def run(self, command: str, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> Reply:
+    async def run(self, command: Script, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> Reply:
         """Runs one or more lines of bash. Raises RemoteBroken if the shell exits or does not answer in time.
 
+        `command` is a plain string, or a t-string, whose fields are quoted.
         `content` is the command's input. If the command starts background processes, it must redirect their output.
         If this task is cancelled, the command gets FINISH_S seconds to end.
         """
@@ -54,7 +56,7 @@ class Remote:
             raise
         return running.result()
 
-    async def run_aside(self, command: str, timeout_s: float) -> Reply:
+    async def run_aside(self, command: Script, timeout_s: float) -> Reply:
         """Like `run`, but in a new shell, so that other commands do not wait for this one."""
         other = self.duplicate()
         try:
@@ -74,7 +76,7 @@ class Remote:
         # Read the exception. Otherwise, asyncio would log an error.
         _ = command.cancelled() or command.exception()
 
-    async def _answer(self, command: str, timeout_s: float, content: bytes) -> Reply:
+    async def _answer(self, command: Script, timeout_s: float, content: bytes) -> Reply:
         try:
             async with asyncio.timeout(timeout_s):
                 if not self._is_usable():
@@ -90,7 +92,7 @@ class Remote:
                 raise RemoteBroken(f"the shell on {self.called} ended in the middle of a command") from None
             raise
 
-    async def check_output(self, command: str, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> str:
+    async def check_output(self, command: Script, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> str:
         """Like `run`, but returns only the output. Raises NodeProblem if the command fails."""
         reply = await self.run(command, timeout_s, content)
         output = reply.output.strip()
@@ -124,10 +126,10 @@ class Remote:
             self._streams[1].transport.abort()
             self._streams = None
 
-    async def _ask(self, command: str, content: bytes = b"") -> Reply:
+    async def _ask(self, script: Script, content: bytes = b"") -> Reply:
         assert self._streams is not None
         reader, writer = self._streams
-        delimiter = secrets.token_hex(16)
+        delimiter, command = secrets.token_hex(16), sh(script)
         if content:
             # Discard input that the command does not read. Otherwise, the shell would execute this input.
             rest = "status=$?; cat >/dev/null; exit $status"
@@ -151,9 +153,9 @@ class Remote:
         return received
 
 
-def print_file(path: str) -> str:
+def print_file(path: str) -> Template:
     """Returns a shell command that prints a text file without starting a process."""
-    return f"{{ content=; read -rd '' content <{path}; printf %s \"$content\"; }}"
+    return t"{{ content=; read -rd '' content <{path}; printf %s \"$content\"; }}"
 
 
 async def write_file(remote: Remote, path: str, content: bytes) -> None:
@@ -161,8 +163,13 @@ async def write_file(remote: Remote, path: str, content: bytes) -> None:
 
     The file is executable, because it may be the program that the node runs.
     """
-    target, part = shlex.quote(path), shlex.quote(path + ".part")
-    folder = shlex.quote(path.rpartition("/")[0] or "/")
+    folder, part = path.rpartition("/")[0] or "/", f"{path}.part"
     await remote.check_output(
-        f"mkdir -p {folder} && cat >{part} && chmod +x {part} && mv {part} {target}", content=content
+        t"mkdir -p {folder} && cat >{part} && chmod +x {part} && mv {part} {path}", content=content
     )
+
+
+async def unpack(remote: Remote, archive: bytes, folder: str, timeout_s: float = TIMEOUT_S) -> None:
+    """Unpacks a compressed tar archive on the node's machine. Raises NodeProblem if this fails."""
+    command = t"mkdir -p {folder} && tar -xz --no-same-owner -C {folder}"
+    await remote.check_output(command, timeout_s, archive)

@@ -6,11 +6,11 @@ import contextlib
 import json
 import re
 import secrets
-import shlex
 import time
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import PurePosixPath
+from string.templatelib import Template
 from typing import IO
 
 from sunder.harness.common.errors import NodeProblem
@@ -27,9 +27,9 @@ from sunder.harness.worlds.nodes.node import (
     parse_ended,
     reason_in,
 )
-from sunder.harness.worlds.nodes.process_table import TREE, ShellProcessTable
+from sunder.harness.worlds.nodes.process_table import ShellProcessTable, list_trees, read_stat
 from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, LOG, VERSION, Program
-from sunder.harness.worlds.nodes.remote import Remote, print_file, write_file
+from sunder.harness.worlds.nodes.remote import Remote, write_file
 from sunder.harness.worlds.processes import Signal
 
 LOG_S = 300.0
@@ -71,14 +71,14 @@ class ShellNode(RunningNode):
     # The program
 
     async def start_program(self) -> bool:
-        exports = " ".join(f"{name}={shlex.quote(value)}" for name, value in self.launch_environment.items())
+        exports = [t"{name}={value}" for name, value in self.launch_environment.items()]
         command = self.program.command
-        words = shlex.join(["bash", "-c", command] if isinstance(command, str) else command)
+        words = ["bash", "-c", command] if isinstance(command, str) else command
         # Start the program in its own session, so that it continues when the shell exits. A second shell waits until
         # the program exits, and writes its exit status to EXIT.
         reply = await self.remote.run(
-            f"mkdir -p {FOLDER}; mkdir -pm 1777 {ASSERTIONS}; rm -f {EXIT}; read -r pid < <( cd {FOLDER}; "
-            f"setsid env {exports} {words} >>{LOG} 2>&1 </dev/null & echo $!; exec >&- 2>&-; wait $!; echo $? >{EXIT} ); echo $pid"
+            t"mkdir -p {FOLDER}; mkdir -pm 1777 {ASSERTIONS}; rm -f {EXIT}; read -r pid < <( cd {FOLDER}; "
+            t"setsid env {exports} {words} >>{LOG} 2>&1 </dev/null & echo $!; exec >&- 2>&-; wait $!; echo $? >{EXIT} ); echo $pid"
         )
         if reply.status or not reply.output.strip().isdigit():
             raise NotReady(f"{self.name} could not be launched: {reply.output.strip()}")
@@ -107,14 +107,14 @@ class ShellNode(RunningNode):
 
     async def exit(self) -> str:
         # The second shell writes the file a moment after the end of the process.
-        wait = f"for poll in $(seq 20); do [ -s {EXIT} ] && break; sleep 0.05; done"
-        status = (await self.remote.run(f"{wait}; cat {EXIT} 2>/dev/null")).output.strip()
+        wait = t"for poll in $(seq 20); do [ -s {EXIT} ] && break; sleep 0.05; done"
+        status = (await self.remote.run(t"{wait}; cat {EXIT} 2>/dev/null")).output.strip()
         return f"exit status {status}" if status else ""
 
     async def send(self, name: Signal) -> None:
-        await self.remote.run(f"{{ {self._define_send()} send {name}; }} 2>/dev/null")
+        await self.remote.run(t"{{ {self._define_send()} send {name}; }} 2>/dev/null")
 
-    def _define_send(self) -> str:
+    def _define_send(self) -> Template:
         """Returns bash code that lists the program's processes in `tree`, and defines the function `send SIGNAL`.
 
         It signals the program's process group. Some programs start the database outside this group, so the process that
@@ -123,21 +123,21 @@ class ShellNode(RunningNode):
         No process gets the signal twice. A second SIGTERM makes many programs exit immediately, which would skip their
         normal shutdown.
         """
-        listening = f"$(ss -Hltnp 'sport = :{self.program.port}' | grep -o 'pid=[0-9]*')"
+        listening = t"$(ss -Hltnp 'sport = :'{self.program.port} | grep -o 'pid=[0-9]*')"
         return (
-            f"{TREE} for each in {listening}; do tree ${{each#pid=}}; done; outside=; "
-            "for each in $(printf '%s\\n' $tree | sort -u); do read -r line </proc/$each/stat && set -- ${line##*) } && "
-            f'[ "$3" != {self.pid} ] && [ $each != {self.pid} ] && outside+=" $each"; done; '
-            f"send() {{ kill -$1 -- -{self.pid} || kill -$1 {self.pid}; kill -$1 $outside; }};"
+            t"{list_trees()} for each in {listening}; do tree ${{each#pid=}}; done; outside=; "
+            t"for each in $(printf '%s\\n' $tree | sort -u); do read -r line </proc/$each/stat && set -- ${{line##*) }} && "
+            t'[ "$3" != {self.pid} ] && [ $each != {self.pid} ] && outside+=" $each"; done; '
+            t"send() {{ kill -$1 -- -{self.pid} || kill -$1 {self.pid}; kill -$1 $outside; }};"
         )
 
     async def pause_for(self, seconds: float) -> State:
         """Pauses and resumes the program in one command on the node, because a second command would arrive too late."""
-        probe = f"seen=; for each in {self.pid} $tree; do read -r line </proc/$each/stat && set -- ${{line##*) }} && seen+=$1; done"
+        probe = t"seen=; for each in {self.pid} $tree; do read -r line </proc/$each/stat && set -- ${{line##*) }} && seen+=$1; done"
         reply = await self.remote.run(
-            f"{{ {self._define_send()} send STOP; "
-            f"for ((turn = 0; turn < 1000; turn++)); do {probe}; [[ $seen == *[^TtZ]* ]] || break; sleep 0.001; done; "
-            f"sleep {seconds:.4f}; {probe}; send CONT; echo $seen; }} 2>/dev/null"
+            t"{{ {self._define_send()} send STOP; "
+            t"for ((turn = 0; turn < 1000; turn++)); do {probe}; [[ $seen == *[^TtZ]* ]] || break; sleep 0.001; done; "
+            t"sleep {seconds:.4f}; {probe}; send CONT; echo $seen; }} 2>/dev/null"
         )
         letters = {*reply.output.strip().upper()} - {"Z"}
         return "dead" if not letters else "paused" if letters == {"T"} else "running"
@@ -161,48 +161,46 @@ class ShellNode(RunningNode):
         """Returns the state letters of all other processes in the process group."""
         # The fields after the last parenthesis are the state, the parent and the process group. This loop starts no process.
         reply = await self.remote.run(
-            "for each in /proc/[0-9]*; do { read -r line <$each/stat; } 2>/dev/null && set -- ${line##*) } && "
-            f'[ "$3" = {self.pid} ] && [ $each != /proc/{self.pid} ] && printf $1; done'
+            t"for each in /proc/[0-9]*; do {{ read -r line <$each/stat; }} 2>/dev/null && set -- ${{line##*) }} && "
+            t'[ "$3" = {self.pid} ] && [ $each != /proc/{self.pid} ] && printf $1; done'
         )
         return reply.output
 
     async def _stat(self) -> tuple[str, str]:
         """Returns the state letter and the start time of the process. Both are empty if there is no process."""
-        reply = await self.remote.run(f"{print_file(f'/proc/{self.pid}/stat')} 2>/dev/null")
-        # The command name may contain spaces and parentheses, so split only what follows the last parenthesis.
-        fields = reply.output.rpartition(")")[2].split()
-        return (fields[0], fields[19]) if len(fields) > 19 else ("", "")
+        fields = await read_stat(self.remote, self.pid)
+        return (fields[0], fields[19]) if fields else ("", "")
 
     async def version(self) -> str:
         reply = await self.remote.run(
-            f"tr '\\0' '\\n' </proc/{self.pid}/environ 2>/dev/null | grep ^{VERSION}="
+            t"tr '\\0' '\\n' </proc/{self.pid}/environ 2>/dev/null | grep ^{VERSION}="
         )
         return reply.output.strip().partition("=")[2]
 
     async def software(self, packages: Sequence[str]) -> dict[str, str]:
         found = dict(package.rsplit(":", 1) for package in packages if ":" in package)  # Maven artifacts
-        debian = shlex.join(package for package in packages if ":" not in package)
-        reply = await self.remote.run(f"dpkg-query --show {debian} 2>/dev/null") if debian else None
+        debian = [package for package in packages if ":" not in package]
+        reply = await self.remote.run(t"dpkg-query --show {debian} 2>/dev/null") if debian else None
         return found | dict(line.split("\t") for line in (reply.output.splitlines() if reply else ()))
 
     # Commands
 
     async def run_command(self, command: Sequence[str]) -> Reply:
         variables = [f"{name}={value}" for name, value in self.program.environment.items()]
-        words = shlex.join(["env", *variables, *command])
+        words = t"env {variables} {command}"
         limit_s = self.program.start_seconds
         if not IN_BACKGROUND.get():
-            return await self.remote.run(f"( cd {FOLDER} 2>/dev/null; {words} )", limit_s)
+            return await self.remote.run(t"( cd {FOLDER} 2>/dev/null; {words} )", limit_s)
         self._background_mark = self._background_mark or f"SUNDER_BACKGROUND={secrets.token_hex(8)}"
-        marked = f"( cd {FOLDER} 2>/dev/null; {self._background_mark} {words} )"
+        marked = t"( cd {FOLDER} 2>/dev/null; {self._background_mark} {words} )"
         # If the command is killed, bash would print it with its whole environment.
-        return await self.remote.run_aside(f"{{ {marked} 2>&1; }} 2>/dev/null", limit_s)
+        return await self.remote.run_aside(t"{{ {marked} 2>&1; }} 2>/dev/null", limit_s)
 
     async def kill_background_commands(self) -> None:
         if self._background_mark:
             await self.remote.run(
-                f"while found=$(grep -lzsx {self._background_mark} /proc/[0-9]*/environ | cut -d/ -f3); "
-                '[ -n "$found" ]; do kill -KILL $found; done 2>/dev/null'
+                t"while found=$(grep -lzsx {self._background_mark} /proc/[0-9]*/environ | cut -d/ -f3); "
+                t'[ -n "$found" ]; do kill -KILL $found; done 2>/dev/null'
             )
 
     async def keep_command(self, family: str, command: str) -> None:
@@ -218,30 +216,30 @@ class ShellNode(RunningNode):
         await write_file(self.remote, path, content)
 
     async def empty_data(self) -> None:
-        await self.remote.check_output(f"find {shlex.quote(self.program.directory)} -mindepth 1 -delete")
+        await self.remote.check_output(t"find {self.program.directory} -mindepth 1 -delete")
 
     async def pack_files(self, pattern: PurePosixPath, archive: IO[bytes]) -> PurePosixPath:
         packed = (await self.remote.check_output("mktemp")).strip()
         try:
             # The status 1 means that a file has changed while tar read it.
             await self.remote.check_output(
-                f"( cd {self.root}/ && mapfile -t found < <(compgen -G {shlex.quote(f'.{pattern}')}); "
-                f'[ -z "$found" ] || tar -czf {packed} "${{found[@]}}" || [ $? = 1 ] )',
+                t"( cd {self.root}/ && mapfile -t found < <(compgen -G .{pattern}); "
+                t'[ -z "$found" ] || tar -czf {packed} "${{found[@]}}" || [ $? = 1 ] )',
                 LOG_S,
             )
             while part := await self.remote.check_output(
-                f"tail -c +{archive.tell() + 1} {packed} 2>/dev/null | head -c {PART_BYTES} | base64 -w0",
+                t"tail -c +{archive.tell() + 1} {packed} 2>/dev/null | head -c {PART_BYTES} | base64 -w0",
                 LOG_S,
             ):
                 archive.write(base64.b64decode(part))
         finally:
-            await self.remote.run(f"rm -f {packed}")
+            await self.remote.run(t"rm -f {packed}")
         return PurePosixPath("/")
 
     async def written_outside(self) -> list[str]:
         reply = await self.remote.run(
-            f"{{ readlink -f {shlex.quote(self.program.directory)}; {TREE} tree {self.pid}; tree {self.server_pid}; "
-            "for each in $tree; do find /proc/$each/fd -perm -u+w -xtype f -printf '%p %l\\n'; done; } 2>/dev/null"
+            t"{{ readlink -f {self.program.directory}; {list_trees(self.pid, self.server_pid)} "
+            t"for each in $tree; do find /proc/$each/fd -perm -u+w -xtype f -printf '%p %l\\n'; done; }} 2>/dev/null"
         )
         folders = (self.program.directory, reply.output.partition("\n")[0] or ASSERTIONS, ASSERTIONS)
         spared = tuple(f"{each.rstrip('/')}/" for each in (*folders, "/var/log", "/proc", "/sys", "/dev"))
@@ -255,9 +253,9 @@ class ShellNode(RunningNode):
         if not files:
             return []
         # Only a file that changes counts, because programs also keep files with locks and PIDs open.
-        stat = f"stat -Lc '%n %s %.9Y' {' '.join(files)} 2>/dev/null"
+        stat = t"stat -Lc '%n %s %.9Y' {[*files]} 2>/dev/null"
         before, _, after = (
-            await self.remote.run(f"{stat}; echo =; sleep {CHANGE_S}; {stat}")
+            await self.remote.run(t"{stat}; echo =; sleep {CHANGE_S}; {stat}")
         ).output.partition("=")
         changed = [line.partition(" ")[0] for line in {*after.splitlines()} - {*before.splitlines()}]
         return sorted({files[link] for link in changed if link in files})
@@ -275,7 +273,7 @@ class ShellNode(RunningNode):
                 await self._read_assertions(is_dead)
 
     async def log_end(self) -> str:
-        return reason_in((await self.remote.run(f"tail -c 20000 {LOG}")).output)
+        return reason_in((await self.remote.run(t"tail -c 20000 {LOG}")).output)
 
     async def write_controls(self, wanted: Sequence[tuple[str, str, str]]) -> list[tuple[str, str]]:
         command = call_agent("write", str(self.server_pid), json.dumps(wanted))
@@ -283,9 +281,9 @@ class ShellNode(RunningNode):
 
     async def find_assertion_files(self) -> list[str]:
         reply = await self.remote.run(
-            f"{{ {TREE} {''.join(f'tree {pid}; ' for pid in self.pids)} for each in $tree; do "
-            "while read -rd '' line; do [[ $line = ANTITHESIS_* ]] && { [[ $line = *=/* ]] && echo / || "
-            'echo "$(readlink /proc/$each/cwd)"; echo "${line%%$\'\n\'*}"; }; done </proc/$each/environ; done; } 2>/dev/null'
+            t"{{ {list_trees(*self.pids)} for each in $tree; do "
+            t"while read -rd '' line; do [[ $line = ANTITHESIS_* ]] && {{ [[ $line = *=/* ]] && echo / || "
+            t'echo "$(readlink /proc/$each/cwd)"; echo "${{line%%$\'\n\'*}}"; }}; done </proc/$each/environ; done; }} 2>/dev/null'
         )
         lines = reply.output.splitlines()
         found = {
@@ -303,9 +301,8 @@ class ShellNode(RunningNode):
             (self.program.directory, FOLDER, *self.shared_folders) if self.log_files.needs_search else ()
         )
         named = [each if each.startswith("/") else f"{FOLDER}/{each}" for each in self.program.logs]
-        processes = TREE + "".join(f"tree {pid}; " for pid in pids)
         await self.copied_logs.poll(
-            processes,
+            list_trees(*pids),
             self.root,
             named,
             folders,
@@ -316,21 +313,19 @@ class ShellNode(RunningNode):
         self.log_files.needs_search = False
 
     async def _read_assertions(self, is_dead: bool) -> None:
-        paths = shlex.join(sorted(self.assertions.paths))
-        reply = await self.remote.run(f"stat -Lc '%F %s %.9Y %n' {ASSERTIONS}/* {paths} 2>/dev/null")
+        paths = sorted(self.assertions.paths)
+        reply = await self.remote.run(t"stat -Lc '%F %s %.9Y %n' {ASSERTIONS}/* {paths} 2>/dev/null")
         for version, size, path in re.findall(
             r"(?m)^regular (?:empty )?file ((\d+) \S+) (.+)$", reply.output
         ):
             if version != self.assertions.versions.get(path):
-                content = await self.remote.run(f"head -c {size} {shlex.quote(path)} 2>/dev/null", LOG_S)
+                content = await self.remote.run(t"head -c {size} {path} 2>/dev/null", LOG_S)
                 self.assertions.add_content(path, content.output, self.pid, self._running_ns)
                 self.assertions.versions[path] = version
 
-    async def _read_files(self, *patterns: str) -> dict[str, list[str]]:
-        """Returns the new lines of the files that match these patterns. Also notes the size of the log."""
-        reply = await self.remote.run(
-            f"stat -Lc '%s %n' {shlex.quote(self.log_file)} {' '.join(patterns)} 2>/dev/null"
-        )
+    async def _read_files(self, *paths: str) -> dict[str, list[str]]:
+        """Returns the new lines of these files. Also notes the size of the log."""
+        reply = await self.remote.run(t"stat -Lc '%s %n' {self.log_file} {paths} 2>/dev/null")
         sizes = {path: int(size) for size, path in re.findall(r"^(\d+) (.+)$", reply.output, re.MULTILINE)}
         if self.log_file in sizes:
             self.log_sizes.append((time.monotonic_ns(), sizes.pop(self.log_file)))
@@ -339,7 +334,7 @@ class ShellNode(RunningNode):
             read = self._read.get(path, 0)
             read = read if read <= size else 0  # another process has emptied the file
             if read < size:
-                command = f"tail -c +{read + 1} {shlex.quote(path)} 2>/dev/null | head -c {READ_BYTES_MAX}"
+                command = t"tail -c +{read + 1} {path} 2>/dev/null | head -c {READ_BYTES_MAX}"
                 whole, newline, _ = (await self.remote.run(command)).output.rpartition("\n")
                 found[path] = whole.split("\n") if newline else []
                 self._read[path] = read + len(f"{whole}{newline}".encode())
@@ -347,11 +342,11 @@ class ShellNode(RunningNode):
 
     async def read_log(self, offset: int) -> bytes:
         """Returns the log of a node on a host from this byte on. Raises NodeProblem if this fails."""
-        command = f"( set -o pipefail; {self._print_log(offset)} | base64 )"
+        command = t"( set -o pipefail; {self._print_log(offset)} | base64 )"
         return base64.b64decode(await self.remote.check_output(command, LOG_S))
 
-    def _print_log(self, offset: int) -> str:
-        return f"tail -c +{offset + 1} {LOG}"
+    def _print_log(self, offset: int) -> Template:
+        return t"tail -c +{offset + 1} {LOG}"
 
     @property
     def has_log_shrunk(self) -> bool:

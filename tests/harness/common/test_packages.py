@@ -19,7 +19,8 @@ def test_an_extra_is_installed_by_its_requirements_with_this_python(monkeypatch:
 
 
 def test_no_message_has_a_command_of_its_own() -> None:
-    assert [name for name, file in own_code.list_modules().items() if "pip install" in file.read_text()] == []
+    found = [name for name, file in own_code.list_modules().items() if "pip install" in file.read_text()]
+    assert found == ["harness/common/packages.py"]
 
 
 def test_no_page_asks_an_index_for_sunder() -> None:

@@ -32,6 +32,11 @@ def test_a_capsule_is_named_after_its_run_and_written_to_the_current_directory(c
     assert f"{file} is a capsule already" in refused(["capsule", str(file)])
 
 
+def test_the_printed_commands_name_a_capsule_with_a_space(calm: Path) -> None:
+    out = printed(["capsule", str(calm), "-o", "my run.sunder"]).out
+    assert all(f"sunder {name} 'my run.sunder'" in out for name in ("report", "check", "replay")), out
+
+
 def test_an_unwritable_capsule_is_a_usage_error(calm: Path) -> None:
     with pytest.raises(UsageError, match=r"cannot write .*: choose another --output"):
         capsule.pack(calm, calm / "nowhere" / "it.sunder")

@@ -15,6 +15,7 @@ import docker.types
 import msgspec
 
 from sunder.harness.common import masking, own_code, own_processes, scratch
+from sunder.harness.common.shell_commands import sh
 from sunder.harness.config import plugins
 from sunder.harness.core.spec.parts import Releases
 from sunder.harness.core.spec.progress import Progress
@@ -60,7 +61,7 @@ OF_THIS_MACHINE = (
 )
 """Environment variables that begin like this would be wrong in the container."""
 
-START = f'for each in "${{@:2}}"; do [ -e "$each" -o -L "$each" ] || {{ echo "$each"; exit 1; }}; done; python3 -P -m {PROGRAM} "$1"; exit'
+START = t'for each in "${{@:2}}"; do [ -e "$each" -o -L "$each" ] || {{ echo "$each"; exit 1; }}; done; python3 -P -m {PROGRAM} "$1"; exit'
 """The container's script. An engine in a virtual machine may mount an empty folder of its own instead of the user's, so
 the script first looks for a file in each folder. Bash stays process 1, because that process ignores signals."""
 
@@ -190,7 +191,7 @@ def _start_container(
     evidence = [str(next(path.iterdir(), path) if path.is_dir() else path) for path in mounts]
     container = client.containers.create(
         tag,
-        ["-c", START, "bash", str(exchange), *evidence],
+        ["-c", sh(START), "bash", str(exchange), *evidence],
         entrypoint=["bash"],
         labels=labels(new_run()),
         environment=own | {"TMPDIR": str(exchange)},

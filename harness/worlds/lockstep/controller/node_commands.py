@@ -6,6 +6,7 @@ import signal
 from msgspec.structs import replace
 
 from sunder.harness.common import limits
+from sunder.harness.common.shell_commands import Script, sh
 from sunder.harness.core.spec.running_world import Reply
 from sunder.harness.worlds.lockstep.controller import supervisor
 from sunder.harness.worlds.nodes.remote import TIMEOUT_S, Remote, RemoteBroken
@@ -32,6 +33,6 @@ class Shell(Remote):
         super().__init__(node)
         self._usual = usual
 
-    async def run(self, command: str, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> Reply:
+    async def run(self, command: Script, timeout_s: float = TIMEOUT_S, content: bytes = b"") -> Reply:
         assert not content, "files are written by `SimulatedNode.write`"
-        return await run(self.called, replace(self._usual, words=("bash", "-c", command)), timeout_s)
+        return await run(self.called, replace(self._usual, words=("bash", "-c", sh(command))), timeout_s)

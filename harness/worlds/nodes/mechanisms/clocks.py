@@ -29,7 +29,7 @@ REMEDY = "Clock faults do not work: {}. Remove `clock` from the faults."
 class Clocks(Mechanism):
     families = ("clock",)
     capabilities = ("SYS_PTRACE",)
-    probe = f"python3 -I -S - try <<\\END\n{Path(program.__file__).read_text()}\nEND"
+    probe = t"python3 -I -S - try <<<{Path(program.__file__).read_text()}"
 
     def __post_init__(self) -> None:
         self._settings = dict.fromkeys(self.nodes, TRUE)

@@ -4,7 +4,6 @@ Only some of these faults work on machines without FUSE.
 """
 
 import json
-import shlex
 from dataclasses import asdict, replace
 from itertools import count
 
@@ -45,14 +44,6 @@ REMEDY = (
     "(rootless engines cannot)."
 )
 
-RESIZABLE = """
-mountpoint -q {0} && [ $(stat -fc %T {0}) = tmpfs ] && [ ! -e /opt/sunder/sunder.run ]"""
-"""Tests whether the file system of a data directory can be made smaller.
-
-On hosts, the answer is always no, because nothing would restore the size if the harness were killed. Only hosts have
-the file sunder.run.
-"""
-
 TRY_MOUNT = """\
 import ctypes, os, tempfile
 fd = os.open("/dev/fuse", os.O_RDWR)
@@ -68,7 +59,7 @@ class Disks(Mechanism):
     capabilities = ("SYS_ADMIN",)
     devices = ("/dev/fuse",)
     # The script mounts in its own namespace. So the mount disappears even if the script fails.
-    probe = f"unshare --mount python3 -S -c {shlex.quote(TRY_MOUNT)} || echo none"
+    probe = t"unshare --mount python3 -S -c {TRY_MOUNT} || echo none"
 
     def __post_init__(self) -> None:
         self._has_fuse = False
@@ -92,12 +83,8 @@ class Disks(Mechanism):
         self._has_fuse = bool(self.supported["power"].mechanism)
         if self._has_fuse:
             await concurrently(self._mount(node) for node in nodes)
-        else:
-            tests = await concurrently(
-                node.remote.run(RESIZABLE.format(shlex.quote(node.program.directory))) for node in nodes
-            )
-            if any(test.status for test in tests):
-                self.supported["disk-full"] = Support("disk-full", remedy=f"disk-full {REMEDY}")
+        elif not all(await concurrently(map(_is_resizable, nodes))):
+            self.supported["disk-full"] = Support("disk-full", remedy=f"disk-full {REMEDY}")
         self._faults = DiskFaults(
             self.nodes,
             self._ask,
@@ -149,12 +136,13 @@ class Disks(Mechanism):
 
     async def _install(self, node: RunningNode) -> None:
         """Copies the file system's program to the node, and creates its directories."""
-        agent, directory = self._agents[node.name], shlex.quote(node.program.directory)
+        agent, directory = self._agents[node.name], node.program.directory
+        mounted = f" {directory.replace(' ', r'\040')} fuse.{SUBTYPE} "  # as /proc/mounts has it
         await agent.install()
         await node.remote.check_output(
             # The file system of a killed run may still be mounted over the directory. Unmount it first.
-            f"while grep -q ' '{directory}' fuse.{SUBTYPE} ' /proc/mounts; do umount -l {directory} || break; done\n"
-            f"mkdir -p {agent.folder} {directory}"
+            t"while grep -qF {mounted} /proc/mounts; do umount -l {directory} || break; done\n"
+            t"mkdir -p {agent.folder} {directory}"
         )
 
     async def _mount(self, node: RunningNode) -> None:
@@ -173,8 +161,8 @@ class Disks(Mechanism):
         """Sends a request to the disk agent of a node. Without FUSE, the agent is started for this request only."""
         agent = self._agents[node.name]
         if not self._has_fuse:
-            words = shlex.join(["0", agent.folder, node.program.directory, json.dumps(asdict(request))])
-            command = f"( cd {HOME} && {PYTHON} -m agents.disk {words} )"
+            words = ["0", agent.folder, node.program.directory, json.dumps(asdict(request))]
+            command = t"( cd {HOME} && {PYTHON} -m agents.disk {words} )"
             return DiskAnswer(**agent.read(await node.remote.check_output(command)))
         answer = DiskAnswer(**await agent.ask(**asdict(request)))
         if request.do == "rot" and request.unreadable:
@@ -184,9 +172,18 @@ class Disks(Mechanism):
     async def _is_unreadable(self, node: RunningNode, place: str) -> bool:
         """Reads a damaged sector, and returns whether this causes an error."""
         path, _, sector = place.rpartition(" sector ")
-        file = shlex.quote(f"{node.program.directory}/{path}")
         reply = await node.remote.run(
-            f"LC_ALL=C dd if={file} of=/dev/null bs={READ_BYTES} skip={sector} count=1 2>&1 | "
-            "grep -q 'Input/output error'"
+            t"LC_ALL=C dd if={node.program.directory}/{path} of=/dev/null bs={READ_BYTES} skip={sector} count=1 2>&1 | "
+            t"grep -q 'Input/output error'"
         )
         return not reply.status
+
+
+async def _is_resizable(node: RunningNode) -> bool:
+    """Whether the file system of the data directory can be made smaller.
+
+    Never on hosts, which have the file sunder.run: nothing would restore the size if the harness were killed.
+    """
+    data = node.program.directory
+    test = t"mountpoint -q {data} && [ $(stat -fc %T {data}) = tmpfs ] && [ ! -e /opt/sunder/sunder.run ]"
+    return not (await node.remote.run(test)).status

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import shlex
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -75,7 +74,7 @@ class Failpoints(Mechanism):
     families = ("failpoint",)
     capabilities = ("SYS_PTRACE",)
     can_fail_calls = False
-    probe = f"python3 -I -S -c {shlex.quote(TRY_TRACING)}"
+    probe = t"python3 -I -S -c {TRY_TRACING}"
 
     def __post_init__(self) -> None:
         self._agents = {name: Agent(node, "failpoints") for name, node in self.nodes.items()}
@@ -326,7 +325,7 @@ class Failpoints(Mechanism):
         if not answer.mangled:
             return answer
         names = await asyncio.to_thread(_encode_names, answer.mangled)
-        await node.remote.check_output(f"cat >>{agent.folder}{NAMES_SUFFIX}", content=names)
+        await node.remote.check_output(t"cat >>{agent.folder}{NAMES_SUFFIX}", content=names)
         later = await self._ask(node, FailpointRequest("poll"))
         return replace(later, seen=answer.seen | later.seen)
 

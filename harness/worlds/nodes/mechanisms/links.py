@@ -10,6 +10,7 @@ database that they stop, which proves that the database had no other path.
 
 import re
 from collections.abc import Collection, Iterable
+from string.templatelib import Template
 from typing import ClassVar, NamedTuple
 
 from sunder.harness.common.tasks import concurrently
@@ -26,11 +27,6 @@ from sunder.nemeses.partition import Mode, PartitionFault
 
 CHAIN = "SUNDER"
 MECHANISM = "iptables chain SUNDER in each receiver's INPUT"
-
-MAC = """\
-link=$(ip -o -4 addr show to {} 2>/dev/null | awk '{{ print $2; exit }}')
-cat /sys/class/net/${{link:-eth0}}/address"""
-"""Prints the hardware address of the interface with the IPv4 address `{}`. Without the command `ip`, uses eth0."""
 
 ADDRESSES = """\
 ip -o addr show 2>/dev/null | awk '$2 != "lo" { sub("/.*", "", $4); print "address", $4 }'
@@ -78,32 +74,29 @@ class Firewall(Mechanism):
         """Adds the rules of the active fault again."""
         raise NotImplementedError
 
-    def _replace_rules(self, node: str, rules: tuple[list[str], list[str]]) -> str:
-        return replace_rules(self._tables[node], self.table, self.chain, *rules)
+    def _replace_rules(self, node: str, rules: tuple[list[str], list[str]]) -> Template:
+        """Returns a bash script that replaces the IPv4 and the IPv6 rules of the chain."""
+        chain, steps = self.chain, list[Template]()
+        for command, added in zip(self._tables[node], rules, strict=True):
+            if command:
+                lines = [f"*{self.table}", f":{chain} - [0:0]", *(f"-A {chain} {rule}" for rule in added)]
+                steps.append(
+                    t"{command}-restore --noflush -w <<<{'\n'.join([*lines, 'COMMIT'])} || failed=1;"
+                )
+        return t'failed=; {steps} [ -z "$failed" ]'
 
 
-def replace_rules(tables: Tables, table: str, chain: str, ipv4: Iterable[str], ipv6: Iterable[str]) -> str:
-    """Returns a bash script that replaces all rules of a chain."""
-    lines = ["failed="]
-    for command, rules in zip(tables, (ipv4, ipv6), strict=True):
-        if command:
-            added = [f"-A {chain} {rule}" for rule in rules]
-            lines += [f"{command}-restore --noflush -w <<\\END || failed=1", f"*{table}"]
-            lines += [f":{chain} - [0:0]", *added, "COMMIT", "END"]
-    return "\n".join([*lines, '[ -z "$failed" ]'])
-
-
-def create_chain(table: str, chain: str, rule: str = "") -> str:
+def create_chain(table: str, chain: str, rule: Template = t"") -> Template:
     """Returns a bash script that creates a chain for IPv4 and one for IPv6. For each, it prints the iptables command
     that works, or `none`. `tables` reads this output.
 
     A command works if it can add `rule` to the chain. The script replaces an older chain with the same name. It prefers
     iptables-legacy, which is much faster.
     """
-    return f"""\
+    return t"""\
 create() {{
   for command in "$@"; do
-    table="$command -w -t {table}"
+    table="$command -w -t "{table}
     $table -D INPUT -j {chain}; $table -F {chain}; $table -X {chain}
     $table -N {chain} && $table -A {chain} {rule} && $table -F {chain} && $table -I INPUT 1 -j {chain} && echo $command && return
   done 2>/dev/null
@@ -145,7 +138,10 @@ class Partitioner(Firewall):
 
     async def _create_chain(self, node: RunningNode) -> None:
         await super()._create_chain(node)
-        printed = await node.remote.run(f"{MAC.format(node.address)}\n{ADDRESSES}")
+        printed = await node.remote.run(  # without the command `ip`, the interface is taken to be eth0
+            t"link=$(ip -o -4 addr show to {node.address} 2>/dev/null | awk '{{ print $2; exit }}')\n"
+            t"cat /sys/class/net/${{link:-eth0}}/address\n{ADDRESSES:raw}"
+        )
         node.peer = peer_of(node.address, printed.output)
         agent = Agent(node, "traffic")  # measures the links
         await agent.ensure_running()
@@ -172,12 +168,12 @@ class Partitioner(Firewall):
         earlier, self._stopped = self._stopped, 0
         return earlier + sum(map(blocked_packets, listings))
 
-    def _script(self, node: str, blocked: frozenset[Link], mode: Mode) -> str:
+    def _script(self, node: str, blocked: frozenset[Link], mode: Mode) -> Template:
         """Returns a bash script that prints the counters of the node's old rules, and then replaces the rules."""
-        lists = [f"{command} -w -nvxL {CHAIN}" for command in self._tables[node] if command and self.blocked]
+        lists = [t"{command} -w -nvxL {CHAIN};" for command in self._tables[node] if command and self.blocked]
         sources = [self.nodes[source].peer for source in blocked_sources(blocked, node)]
         rules = blocking_rules([each.seen_from(self.nodes[node].peer) for each in sources], mode)
-        return "\n".join([*lists, self._replace_rules(node, rules)])
+        return t"{lists} {self._replace_rules(node, rules)}"
 
     async def _carrying(self, expected_lost: Collection[Link]) -> dict[Link, bool]:
         probed = await probe_links(self.nodes, expected_lost)
@@ -185,7 +181,7 @@ class Partitioner(Firewall):
 
 
 def peer_of(address: str, printed: str) -> Peer:
-    """Reads the output of MAC and ADDRESSES. Ignores everything but addresses, because they become parts of commands."""
+    """Reads a hardware address and the output of ADDRESSES. Ignores all else, because the addresses go into rules."""
     macs = re.findall(r"(?m)^(?:[0-9a-f]{2}:){5}[0-9a-f]{2}$", printed)
     own, callers = (re.findall(rf"(?m)^{word} ([0-9a-f.:]+)$", printed) for word in ("address", "caller"))
     others = tuple(each for each in dict.fromkeys(own) if each != address)

@@ -63,7 +63,7 @@ def _pairs(listing: str) -> set[str]:
 class Traffic(Firewall):
     families = ("network",)
     table, chain = "mangle", CHAIN
-    probe = create_chain(table, chain, "-j NFQUEUE --queue-num 1 --queue-bypass")
+    probe = create_chain(table, chain, t"-j NFQUEUE --queue-num 1 --queue-bypass")
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -125,10 +125,10 @@ class Traffic(Firewall):
             """Breaks a node's connections with its peers. Returns its connections before and after this."""
             others = [self.nodes[each].peer.seen_from(self.nodes[name].peer) for each in sorted(peers[name])]
             addresses = [each for peer in others for each in (*peer.ipv4, *map("[{}]".format, peer.ipv6))]
-            where = f"'( {' or '.join(f'dst {each}' for each in addresses)} )'"
-            listing = f"ss -Htn state established {where}"
+            where = f"( {' or '.join(f'dst {each}' for each in addresses)} )"
+            listing = t"ss -Htn state established {where}"
             printed = await self.nodes[name].remote.check_output(
-                f"{listing}; echo ==; ss -K -Htn {where} >/dev/null; {listing}"
+                t"{listing}; echo ==; ss -K -Htn {where} >/dev/null; {listing}"
             )
             before, _, after = printed.partition("==")
             return _pairs(before), _pairs(after)

@@ -13,7 +13,7 @@ def test_an_agent_starts_although_the_store_has_its_own_package_sunder(tmp_path)
         packed.extractall(tmp_path, filter="data")
     (tmp_path / "code/sunder").mkdir(parents=True)
     (tmp_path / "code/sunder/__init__.py").touch()
-    command = [sys.executable, *PYTHON.split()[1:], "-c", "import agents.disk.__main__"]
+    command = [sys.executable, *PYTHON[1:], "-c", "import agents.disk.__main__"]
     ended = subprocess.run(
         command, cwd=tmp_path, env={"PYTHONPATH": str(tmp_path / "code")}, capture_output=True, check=False
     )

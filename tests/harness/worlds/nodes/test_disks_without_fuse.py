@@ -31,7 +31,7 @@ NODES = ("n1", "n2", "n3")
 
 def test_faults_work_on_plain_files_or_name_a_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Disks, "devices", ("/dev/there-is-no-such-device",))
-    monkeypatch.setattr(Clocks, "probe", "echo it needs an x86-64 processor, not aarch64")
+    monkeypatch.setattr(Clocks, "probe", t"echo it needs an x86-64 processor, not aarch64")
     world = contained(NODES, node_image(), tmp_path, families=(*DESTRUCTIVE, "power", "disk-full", "clock"))
 
     async def scene(c: Cluster) -> None:
