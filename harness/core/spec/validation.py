@@ -19,7 +19,7 @@ from sunder.harness.core.spec.planning import list_targets
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import BACKUP, FIRST_START, MAINTENANCE
 from sunder.machine.disk.file_systems import RULES
-from sunder.nemeses.fault import DESTRUCTIVE, FAMILIES, FAMILY, ErrorAtFailpoint, tag_of
+from sunder.nemeses.fault import DESTRUCTIVE, FAMILIES, FAMILY, ErrorAtFailpoint, select_families, tag_of
 from sunder.nemeses.harm import DISK_ERRORS
 from sunder.nemeses.membership import MEMBERS_MIN
 from sunder.workloads import REGISTER, WORKLOADS, large_values
@@ -152,7 +152,7 @@ def _of_faults(test: Test) -> Iterator[str]:  # noqa: PLR0912  a flat list of in
                     f"the fault {name} is ended by Python code, which cannot run if sunder is killed: "
                     "if the nodes were already running before the test, write `heal` as a shell command"
                 )
-    if world.nodes == 1 and {"partition", "network"} & families:
+    if world.nodes == 1 and families.intersection(select_families(lambda family: family.affects == "links")):
         yield "one node has no links that could fail: add nodes, or leave partition and network out of --nemesis"
     if "membership" in families and declaration.can_rejoin(database) and world.nodes == 1:
         yield "the only node cannot leave its cluster: add nodes, or leave membership out of --nemesis"
