@@ -309,7 +309,7 @@ class DenseRound(Round):
         fault, separated = step.fault, self._effects.list_separated()
         returning = nodes_in(self.nemesis.targets.predict_heal(fault))
         await self.clients.hand_to_nemesis(step)
-        if isinstance(fault, Restart) and not self._is_quiet and self._is("knock", POLLS_EVERY):
+        if isinstance(fault, Restart) and not self._is_quiet and self._is("polls-at-return", POLLS_EVERY):
             self._taps.poll_at_return(self._bursts, returning, len(self.plan.remaining))
         gap_ns = self.plan.remaining[0].time - step.time if self.plan.remaining else 0
         writes_idle_keys = self._is_time_for_idle_keys(gap_ns)

@@ -46,7 +46,7 @@ class Taps:
             self._poll(bursts, node)
 
         if (serving := {*nodes} & {*self._session.world.nodes}) and self._session.test.world.sees_calls:
-            node = choose(sorted(serving), self._session.draw, "knocked", step)
+            node = choose(sorted(serving), self._session.draw, "polled-node", step)
             self._pollers.append(self._session.world.spawn(await_port(node), name="poll"))
 
     def poll_at_election(self, bursts: Bursts) -> None:
