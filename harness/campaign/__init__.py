@@ -12,13 +12,12 @@ Jobs (planner.py, job.py)
     caused the error. A configuration gets no more jobs if the same error comes three times in a row. A job that has begun
     is always judged, as far as it got.
 
-Known failures (workarounds.py)
+Known failures and errors (workarounds.py)
     A failure counts as known once two runs have shown it. While known failures take more than a tenth of the time, further
-    jobs get the mildest workaround that none of the failed jobs had: no crash in the first start, a synced start, a file
-    system that loses less, or the replacement of broken nodes. If none is left, jobs leave out the fault that the witness
-    names, or else other settings and faults. If known failures take far more of the time, jobs get both kinds of workaround
-    at once, and end at a known failure. Jobs that the user has listed get no workarounds. A pull request lets known
-    failures take half of its time.
+    jobs get the mildest workaround that none of the failed jobs had: no crash in the first start, a synced start, or a file
+    system that loses less. After a failure that breaks a node, they replace broken nodes. They keep all their faults.
+    After a harness error, jobs avoid the settings that only the jobs with this error had, and after several errors also
+    the faults. Jobs that the user has listed get no workarounds.
 
 The log (records.py, log.py)
     Everything that happens is appended to one log. Resuming reads the log again. It is refused if a file of the test or of

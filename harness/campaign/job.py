@@ -49,7 +49,6 @@ from sunder.history.journal import read_journal
 from sunder.history.stream import find_windowed_header
 from sunder.history.values import as_mapping
 from sunder.nemeses.schedule import Schedule
-from sunder.timeline.steps import family_of
 
 UNKNOWN = "unknown"
 """Takes the place of the checker in the reason why a job is unknown."""
@@ -75,7 +74,7 @@ class Job(Task, frozen=True, kw_only=True):
     """The settings before these choices, if there were any."""
     traits: tuple[str, ...] = ()
     avoided: tuple[str, ...] = ()
-    """The traits that it lacks on purpose, in order to avoid known failures (workarounds.py)."""
+    """The traits that it lacks on purpose, in order to get past an error or a known failure (workarounds.py)."""
     runs_twice_if: tuple[Valid, ...] = ()
     """With these verdicts, a second run checks that the seed gives the same history."""
     reached: frozenset[str] | None = None
@@ -165,7 +164,6 @@ class Job(Task, frozen=True, kw_only=True):
             again=result.again,
             conditions=_find_conditions(s, result) if verdict is Valid.INVALID else Conditions(),
             defaults=_list_defaults(s.system) if verdict is Valid.INVALID else {},
-            blamed=_list_blamed(s.system, result),
             coverage=coverage.measure(asked, s, result) | {AVOIDED: dict.fromkeys(self.avoided, 1)},
             proved=tuple(proved),
             gaps=gaps,
@@ -280,16 +278,6 @@ def _list_last_words(result: Result) -> tuple[str, ...]:
     return tuple(
         unusual.make_template(each.quote) for each in result.anomalies if each.quote and not each.origin
     )
-
-
-def _list_blamed(system: str, result: Result) -> dict[str, tuple[str, ...]]:
-    """Returns the families of the faults in the first witness of each symptom that has any."""
-    found: dict[str, tuple[str, ...]] = {}
-    for anomaly in result.anomalies:
-        named = {family_of(op) for op in result.history.nemesis if op.index in anomaly.proof}
-        if families := tuple(sorted(named.intersection(result.history.header.families))):
-            found.setdefault(Failure.of(system, anomaly).symptom, families)
-    return found
 
 
 def name_run(folder: str) -> str:

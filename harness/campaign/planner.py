@@ -28,7 +28,7 @@ SEEDS_APART = 1_000_000
 """The distance between the first seeds of two configurations, if only the budget ends their jobs."""
 
 SEEDS_MAX, RECENT_JOBS = 20, 200
-"""A job tries at most SEEDS_MAX seeds to find one that avoids known failures.
+"""A job tries at most SEEDS_MAX seeds to find one that avoids the settings behind a harness error.
 
 The traits to avoid are computed from the last RECENT_JOBS jobs.
 """
@@ -71,7 +71,6 @@ class Planner:
         self._seconds = defaultdict[str, float](float)
         self.longest_seconds = 0.0
         """The duration of the longest job so far."""
-        self._known_factor = workarounds.PULL_REQUEST_FACTOR if plan.base else 1
         self._attempts = Counter[object]()
         self._again = deque[Job]()
         done = set[tuple[str, int | None]]()
@@ -116,9 +115,7 @@ class Planner:
             return self._draw(label, [seed], ())
         if label := self._choose_configuration(full):
             self._begun[label] += 1
-            suspects = workarounds.find_suspects(
-                self._recent[self.configurations[label].system], self._known_factor
-            )
+            suspects = workarounds.find_suspects(self._recent[self.configurations[label].system])
             return self._draw(label, islice(self._seeds[label], SEEDS_MAX), suspects)
         return None
 
@@ -199,7 +196,7 @@ class Planner:
     def _draw(self, label: str, seeds: Iterable[int], suspects: Sequence[str]) -> Job:
         """Returns the job of the first seed that avoids all suspects (workarounds.py).
 
-        If no seed does, returns the job that avoids the likeliest suspects.
+        If no seed does, returns the job that avoids the first ones.
         """
         asked, jobs = self.configurations[label], list[Job]()
         for seed in seeds:
@@ -264,8 +261,7 @@ class Planner:
     def _end_at_first_proof(self, s: Settings) -> Settings:
         """Returns the settings with `fail_fast`, if the job should end at its first proved failure.
 
-        Ending at a known symptom could hide other bugs. So a job goes on after known symptoms, unless they take far too
-        much of the campaign's time.
+        Ending at a known symptom could hide other bugs. So a job goes on after known symptoms.
 
         Some jobs never end early. In the simulator, the rest of a job costs little. In real time, `fail_fast` would
         leave the containers running. A long run must be judged in windows.
@@ -273,9 +269,6 @@ class Planner:
         world = find_world(s.world)
         if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):
             return s
-        share = workarounds.measure_known_share(self._recent[s.system]) / self._known_factor
-        if self.plan.shares and share > workarounds.KNOWN_SHARE_HIGH:
-            return replace(s, fail_fast=True)
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
         known = sorted({*self._symptoms[s.system], *decided})
         return replace(s, fail_fast=True, go_on_after=tuple(known))

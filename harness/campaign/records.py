@@ -127,8 +127,6 @@ class Outcome(Record, frozen=True, kw_only=True):
     """For an invalid job, the default of each option that is no free text. Its settings leave these values out."""
     traits: tuple[str, ...] = ()
     """The faults and settings of this job that a later job could avoid (workarounds.py)."""
-    blamed: dict[str, tuple[str, ...]] = {}
-    """The families of the faults that a witness names, by the symptom that it proves."""
     coverage: Coverage = {}
     proved: tuple[str, ...] = ()
     """The obligations that it has met."""

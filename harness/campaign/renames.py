@@ -56,9 +56,6 @@ def follow_records(records: Sequence[AnyRecord]) -> list[AnyRecord]:
 
     def follow(record: AnyRecord) -> Iterator[AnyRecord]:
         match record:
-            case Outcome(blamed=blamed) if blamed:
-                own = _Names(_list_failures([record]))
-                yield replace(record, blamed={new: blamed[old] for old in blamed for new in own.follow(old)})
             case SmallRun() | Trace():
                 failure = _follow_failure(record.failure, jobs.get(record.job))
                 more = (

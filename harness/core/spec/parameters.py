@@ -5,7 +5,7 @@ row in the docs and its place in saved runs follow from the field. So does its p
 
 * With `varies`, the seed chooses among several values if the setting `vary` asks for that (config/variation.py).
 * With a `hardship`, a share of the runs gets one harsh value.
-* A campaign avoids a value that it suspects behind a known failure (campaign/workarounds.py).
+* A campaign avoids a value that it suspects behind an error or a known failure (campaign/workarounds.py).
 * Shrinking resets a setting to its default if it `is_tuning`, or if the seed draws its hardship. If the failure
   disappears then, the setting is one of the bug's conditions (reproduce/conditions.py).
 """
@@ -54,7 +54,7 @@ class Hardship(msgspec.Struct, frozen=True):
     is_dense_only: bool = True
     """Whether only dense runs get the value. Their seeds then take turns, so that a short campaign cannot miss it."""
     workaround: Workaround | None = None
-    """Without one, a campaign avoids the value by skipping the seeds that draw it."""
+    """Without one, a campaign avoids the value only after a harness error, by skipping the seeds that draw it."""
     goal: Goal | None = None
     purpose: str = ""
     """The name of the seed's choice, if it is not that of the setting."""

@@ -21,7 +21,6 @@ from failures import make_failure
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import workarounds
 from sunder.harness.campaign.notes import Note
 from sunder.harness.campaign.records import (
     AnyRecord,
@@ -232,7 +231,7 @@ def test_a_campaign_that_did_not_end_is_never_green(state: str, code: int) -> No
         assert "<error" in junit.xml(summary)
 
 
-# Pull requests and workarounds
+# Pull requests
 
 
 def test_a_pull_request_says_that_its_base_was_not_tried() -> None:
@@ -248,24 +247,3 @@ def test_one_run_that_the_base_does_not_repeat_puts_an_old_bug_in_doubt() -> Non
     assert (entry.verdict, entry.example.job.run) == ("unknown", "b")
     log += [small("b", having()), trace("b", on_base="lacks it")]
     assert summarize(log, base="main").verdict == "invalid"
-
-
-def test_a_workaround_first_removes_the_fault_that_the_witness_names() -> None:
-    outage = make_failure("dynamo", "outages", "outage")
-
-    def had(*families: str) -> dict[str, Any]:
-        return {"traits": families, "settings": Settings(nemesis=families), "seconds": 1}
-
-    failed = red("a", outage, blamed={outage.symptom: ("slow-disk",)}, **had("partition", "slow-disk"))
-    jobs = [failed, failed, green(**had("kill", "slow-disk"))]
-    assert workarounds.find_suspects(jobs) == ["slow-disk"]
-
-
-def test_a_setting_that_every_job_has_is_no_suspect() -> None:
-    def fail(*families: str) -> Outcome:
-        return red("a", STALE, traits=(*families, "nodes=3"), settings=Settings(nemesis=families), seconds=1)
-
-    assert (
-        workarounds.find_suspects([*[fail("pause", "kill")] * 2, *[fail("pause")] * 3, fail("kill")])[0]
-        == "pause"
-    )

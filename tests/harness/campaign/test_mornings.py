@@ -70,16 +70,7 @@ def test_a_rare_warning_makes_a_variant_that_no_mute_covers_and_no_other_bug_rep
     )
 
 
-def test_most_jobs_avoid_the_fault_that_a_known_failure_needs(tmp_path: Path) -> None:
-    project = Project(tmp_path, "tiny", "no-sync", SEARCH)
-    search(project, lambda: count_jobs(project) > 40, "--world", "sim")
-    counts, failed = project.summary["counts"], sum(each["jobs"] for each in project.entries)
-    assert 2 <= failed < count_jobs(project) / 3
-    assert counts["avoided: power"] > 0
-    assert all(counts[f"fault: {each}"] for each in ("kill", "power", "pause"))
-
-
-def test_a_known_failure_first_gets_a_kinder_file_system_and_keeps_its_fault(tmp_path: Path) -> None:
+def test_a_known_failure_gets_a_kinder_file_system_and_keeps_its_fault(tmp_path: Path) -> None:
     defaults = {"nemesis": ["power"], "time": "2s", "synced_start": True}
     project = Project(tmp_path, "tiny_c", "-DRENAMES=1", {"defaults": defaults, "shrink": False})
 

@@ -59,28 +59,11 @@ def test_an_error_of_all_workloads_ends_them_all() -> None:
     assert len(search(lambda job: NoAnswer("crashed", "it is broken"))) < 2 * len(WORKLOADS)
 
 
-def test_jobs_end_at_a_known_failure_once_it_takes_most_of_the_time() -> None:
+def test_jobs_go_on_after_a_known_failure_even_if_it_takes_all_the_time() -> None:
     failures = ((make_failure("dynamo", "cart", "stale"), ""),)
     jobs = search(lambda job: replace(passes(job), verdict=Valid.INVALID, failures=failures), "lockstep")
-    assert [each.settings.go_on_after for each in jobs[:3]] == [(), ("cart/stale",), ()]
+    assert [each.settings.go_on_after for each in jobs[:3]] == [(), ("cart/stale",), ("cart/stale",)]
     assert jobs[2].settings.fail_fast
-
-
-def test_a_pull_request_keeps_the_faults_of_an_old_bug_in_more_jobs() -> None:
-    def count_kills(base: str) -> int:
-        defaults = {"dense": True, "nemesis": ["kill", "clock"]}
-        plan = config.plan({"workloads": "cart", "worlds": "sim", "defaults": defaults}, name="a", source="a")
-        planner, kills = Planner(replace(plan, base=base, shares={("sim", "cart"): 1}), 1, [], Counter()), 0
-        failures = ((make_failure("dynamo", "cart", "stale"), ""),)
-        for _ in range(40):
-            job = planner.choose(())
-            assert job
-            outcome = replace(passes(job), traits=job.traits)
-            kills += (has_kills := "kill" in job.settings.nemesis)
-            planner.add(replace(outcome, verdict=Valid.INVALID, failures=failures) if has_kills else outcome)
-        return kills
-
-    assert 2 * count_kills("") < count_kills("main")
 
 
 @pytest.fixture
@@ -156,19 +139,20 @@ def test_an_error_that_only_a_crashed_start_has_had_is_avoided() -> None:
     assert find_suspects([error]) == ["a crashed start"]
 
 
-def test_a_failure_that_needs_a_setting_costs_no_family() -> None:
-    def make(is_red: bool) -> Outcome:
-        failures = ((make_failure("dynamo", "cart", "stale"), ""),) if is_red else ()
+def test_a_known_failure_gets_one_mild_workaround_after_the_other_and_costs_no_fault_or_setting() -> None:
+    def fail(*traits: str) -> Outcome:
         return Outcome(
             configuration="a",
             settings=Settings(nemesis=CORE),
-            verdict=Valid.INVALID if is_red else Valid.VALID,
-            failures=failures,
-            traits=(*CORE, f"batch={is_red}"),
+            verdict=Valid.INVALID,
+            failures=((make_failure("dynamo", "cart", "stale"), ""),),
+            traits=(*CORE, "batch=True", *traits),
             seconds=10,
         )
 
-    assert find_suspects([make(each) for each in (False, True, False, False, True)]) == ["batch=True"]
+    start, file_system = "an unsynced start", "file systems harsher than ext4"
+    jobs = [fail(start, file_system), fail(start, file_system), fail(file_system), fail()]
+    assert [find_suspects(jobs[:n]) for n in range(1, 5)] == [[], [start], [file_system], []]
 
 
 def test_a_lagging_family_does_not_rule_out_single_nodes() -> None:
