@@ -36,8 +36,9 @@ Entries (entries.py, bug_ids.py, merging.py, notes.py)
     A *symptom* becomes a *bug* when shrinking has found the faults and settings that it needs (small_runs.py), or when the
     commit that caused it is known (commits.py). A run joins a bug if it has the bug's symptom, and all that the bug needs.
     It leaves the bug if it still fails without that commit.
-    Entries are merged for the reader if one commit has caused them, if shrinking cannot part them, or if runs show their
-    failures on the same key.
+    Entries are merged for the reader if one commit has caused them, if shrinking cannot part them, if runs show their
+    failures on the same key, or if one has appeared only while the other was shrunk. So are errors after damaged files, and
+    errors from one place that differ in one word. docs/reference/score.md has the measured gain of the rules.
     A mute covers only what its author saw: the symptoms, the log lines, the faults, the options and the failure rate.
     A run with a new log line is a *variant*, with an entry of its own.
 

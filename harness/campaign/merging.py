@@ -55,8 +55,6 @@ def _find_reason(host: Entry, other: Entry, templates: set[Template]) -> str:
         return "it is raised at the same place, and only one word of its error differs"
     if _follows_same_damage(host, other):
         return "both come after damage to a node's files, which can cause any error"
-    if _lacks_only_settings(host, other):
-        return "its runs have the same symptom and faults, and only other settings"
     if _shrinks_to(host, other):
         return "its shrunk runs still show both failures"
     if _is_told_apart(host, other):
@@ -108,15 +106,6 @@ def _follows_same_damage(host: Entry, other: Entry) -> bool:
     return all(Harm.DAMAGED in run.job.conditions.possible_effects for run in other.all_runs)
 
 
-def _lacks_only_settings(host: Entry, other: Entry) -> bool:
-    """Whether the runs of a symptom would join a bug but for its settings, which often only make a timing likelier."""
-    if host.needs is None or other.needs is not None or _is_own_bug(host, other):
-        return False
-    faults = replace(host.needs, tuning={})
-    is_alike = host.failure.matches(other.failure, Same.BUG) and not host.example.innocent_commits
-    return is_alike and all(run.job.conditions.allow(faults) for run in other.all_runs)
-
-
 def _shrinks_to(host: Entry, other: Entry) -> bool:
     """Whether all shrunk runs of `other` have kept the failure of `host`. Shrinking removes what another bug needs."""
     failure = host.failure
@@ -150,17 +139,11 @@ def _is_told_apart(host: Entry, other: Entry) -> bool:
 
 
 def _comes_with(host: Entry, other: Entry) -> bool:
-    """Whether the failures are related in most runs that show both.
-
-    That must have happened in the configurations of at least half of the runs of `other`. A failure that is frequent
-    where the worse one never comes with it probably has another cause.
-    """
+    """Whether the failures are related in most runs that show both."""
     symptom = other.failure.symptom
     both = [run for run in host.all_runs if any(each.symptom == symptom for each, _ in run.job.failures)]
     related = [run for run in both if symptom in run.job.list_related(run.failure)]
-    configurations = {run.job.configuration for run in related}
-    near = [run for run in other.all_runs if run.job.configuration in configurations]
-    return _count(related) >= RELATED_SHARE_MIN * _count(both) and 2 * _count(near) >= _count(other.all_runs)
+    return bool(related) and _count(related) >= RELATED_SHARE_MIN * _count(both)
 
 
 def _count(runs: Iterable[Run]) -> int:

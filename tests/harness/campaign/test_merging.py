@@ -110,8 +110,7 @@ def test_failures_of_one_run_are_related_if_they_share_a_key(anomalies: str, gro
         ([APART], ["c", "c"]),
         ([BOTH, BOTH, APART], ["aac", "c"]),
         ([BOTH, BOTH, BOTH, APART], ["aaac"]),
-        ([BOTH, replace(ALONE, configuration="other")], ["a", "b"]),
-        ([BOTH, ALONE, replace(ALONE, configuration="other")], ["abb"]),
+        ([BOTH, replace(ALONE, configuration="other")], ["ab"]),
         ([red("a", LOST, DIVERGED), red("b", DIVERGED, STALE), red("d", STALE)], ["abd"]),
         ([red("a", LOST, PANIC), red("b", PANIC)], ["a", "ab"]),
         ([BOTH, ALONE, small("a", having("kill")), small("b", having("pause"), STALE)], ["ab"]),
@@ -164,14 +163,6 @@ def test_an_error_with_a_word_that_varies_is_one_entry(errors: str, entries: lis
     failures = (make_failure("dynamo", "logs", "panic", origin, error=error) for origin, error in pairs)
     assert (
         sorted("".join(sorted(each)) for each in sort([*map(red, "abcd", failures, strict=False)])) == entries
-    )
-
-
-@pytest.mark.parametrize(("faults", "entries"), [("wipe", ["ab"]), ("kill", ["a", "b"])])
-def test_a_symptom_that_lacks_only_the_settings_of_a_bug_is_its_part(faults: str, entries: list[str]) -> None:
-    needs = having("wipe", tuning={"batch": "1"})
-    assert (
-        sort([red("b", conditions=having(faults)), red("a", conditions=needs), small("a", needs)]) == entries
     )
 
 
