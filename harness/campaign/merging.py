@@ -139,11 +139,17 @@ def _is_told_apart(host: Entry, other: Entry) -> bool:
 
 
 def _comes_with(host: Entry, other: Entry) -> bool:
-    """Whether the failures are related in most runs that show both."""
+    """Whether the failures are related in most runs that show both.
+
+    That must have happened in the configurations of at least half of the runs of `other`. A failure that is frequent
+    where the worse one never comes with it probably has another cause.
+    """
     symptom = other.failure.symptom
     both = [run for run in host.all_runs if any(each.symptom == symptom for each, _ in run.job.failures)]
     related = [run for run in both if symptom in run.job.list_related(run.failure)]
-    return bool(related) and _count(related) >= RELATED_SHARE_MIN * _count(both)
+    configurations = {run.job.configuration for run in related}
+    near = [run for run in other.all_runs if run.job.configuration in configurations]
+    return _count(related) >= RELATED_SHARE_MIN * _count(both) and 2 * _count(near) >= _count(other.all_runs)
 
 
 def _count(runs: Iterable[Run]) -> int:
