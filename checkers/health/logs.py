@@ -12,7 +12,7 @@ import msgspec
 from sunder.checkers.health.ends import AT_ONCE_SECONDS
 from sunder.checkers.health.excuses import Excuses
 from sunder.checkers.health.incidents import Incident, IncidentKind
-from sunder.checkers.health.origins import FATAL_SIGNALS, identify_bug, is_provoked
+from sunder.checkers.health.origins import FATAL_SIGNALS, identify_bug, reports_signal
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import (
@@ -258,8 +258,10 @@ def classify_alarm(alarm: Match) -> Iterator[IncidentKind]:
 
 
 def _answers_signal(history: History, node: str, alarm: Match) -> bool:
-    """Whether the alarm is the report of a crash that a fault has provoked with a fatal signal."""
-    exits = (each for each in list_exits(history) if each.node == node and is_provoked(each.cause))
+    """Whether the alarm is only the report of a fatal signal that a fault has sent. A crash in its handler is a bug."""
+    exits = (
+        each for each in list_exits(history) if each.node == node and reports_signal(alarm.text, each.cause)
+    )
     return alarm.kind == "crash" and any(span_of(alarm).overlaps(Span(e.running_ns, e.at_ns)) for e in exits)
 
 

@@ -7,16 +7,27 @@ from zlib import crc32
 
 from sunder.history.alarms import Match
 
-FATAL_SIGNALS = {
-    f"exit status {128 + number}": f"SIG{name}"
-    for number, name in ((4, "ILL"), (5, "TRAP"), (6, "ABRT"), (7, "BUS"), (8, "FPE"), (11, "SEGV"))
-}
+_FATAL = (
+    (4, "SIGILL", "illegal instruction"),
+    (5, "SIGTRAP", "trap"),
+    (6, "SIGABRT", "aborted"),
+    (7, "SIGBUS", "bus error"),
+    (8, "SIGFPE", "floating.point exception"),
+    (11, "SIGSEGV", "segmentation fault"),
+)
+FATAL_SIGNALS = {f"exit status {128 + number}": name for number, name, _ in _FATAL}
 """Exits that are crashes even while sunder stops the process, unless a fault has sent such a signal."""
 
 
 def is_provoked(cause: str) -> bool:
     """Whether the cause of an exit is a fatal signal from sunder. The program then reports a crash, which is no bug."""
     return cause.endswith((*FATAL_SIGNALS.values(),))
+
+
+def reports_signal(text: str, cause: str) -> bool:
+    """Whether a line names the fatal signal that is the cause of an exit, by its name, its number or its description."""
+    sent = (rf"{name}|signal:? {number}\b|{words}" for number, name, words in _FATAL if cause.endswith(name))
+    return any(re.search(each, text, re.IGNORECASE) for each in sent)
 
 
 ORIGIN_MAX, ERROR_WORDS_MAX = 120, 10

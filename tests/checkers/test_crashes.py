@@ -256,6 +256,19 @@ def test_the_report_of_a_fatal_signal_is_no_crash_if_sunder_has_sent_it() -> Non
 
 
 @pytest.mark.parametrize(
+    ("line", "valid"),
+    [
+        ("SIGABRT: abort", Valid.VALID),
+        ("mysqld got signal 6 ;", Valid.VALID),
+        ("panic: runtime error: invalid memory address or nil pointer dereference", Valid.INVALID),
+        ("Fatal Python error: Segmentation fault", Valid.INVALID),
+    ],
+)
+def test_a_crash_in_the_handler_of_a_sent_signal_is_a_bug(line: str, valid: Valid) -> None:
+    assert verdicts(run([ended(3, 134, "sunder sent SIGABRT")], [logged(3, line)]))[1].valid is valid
+
+
+@pytest.mark.parametrize(
     ("exit", "stops", "valid"),
     [
         (ended(2.5, 137), False, Valid.VALID),

@@ -1,6 +1,7 @@
 """Every fault declares its traits, and its roles in plans follow from them, for the faults of users too."""
 
 import pkgutil
+import signal
 from collections.abc import Iterator
 from importlib import import_module
 from itertools import pairwise
@@ -51,6 +52,8 @@ def test_a_fault_has_all_traits(kind: Any) -> None:
         *(["signal"] if issubclass(kind, Crash) else []),
     ):
         assert getattr(kind, trait, None), f"{kind.__name__} must declare `{trait}` (nemeses/base.py)"
+    if issubclass(kind, Crash):
+        assert f"SIG{kind.signal}" in signal.Signals.__members__, "name the signal without `SIG`"
     assert kind.ends_like in ("", *f.FAMILIES)
     for milder in kind.milder:
         assert f.FAULTS[milder] is not kind
