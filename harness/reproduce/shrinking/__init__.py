@@ -197,6 +197,7 @@ def _search(
         deadline = budget.end if operations_seconds is None else time.monotonic() + pinning_seconds
         s, is_rare = _pin(s, deadline)
     tuning = find_conditions(s.settings, s.best).tuning
+    why = f"it did not fail again in {count(budget.attempts, 'attempt')} ({time.monotonic() - began:.0f} s)"
     return s.settings, Shrunk(
         schedule=s.best,
         attempts=budget.attempts,
@@ -209,7 +210,7 @@ def _search(
         needed_settings={name: value for name, value in tuning.items() if name in s.needed_settings},
         instead=instead,
         interrupted=budget.is_interrupted,
-        why=f"it did not fail again in {count(budget.attempts, 'attempt')} ({time.monotonic() - began:.0f} s)",
+        why=why + (", but the budget cut the last one off: raise --budget" if budget.has_cut_attempt else ""),
     )
 
 

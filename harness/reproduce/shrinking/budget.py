@@ -26,6 +26,7 @@ class Budget:
         self.attempts = 0
         self.last_attempt_seconds = 0.0
         self.is_interrupted = False
+        self.has_cut_attempt = False
         self._step_end: float = end
 
     @property
@@ -74,5 +75,6 @@ class Budget:
             with at_most(max(0, self.end - began) + world.attempt_seconds if is_limited else None):
                 yield
         except TimeIsUp:
+            self.has_cut_attempt = True
             raise BudgetSpent from None
         self.last_attempt_seconds = time.monotonic() - began

@@ -1,7 +1,8 @@
 """What the shrinker calls simpler, how often its oracle asks, and what each pass offers."""
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from itertools import combinations, product
 from math import inf
 from typing import Any
@@ -18,6 +19,7 @@ from sunder.harness.config.settings import Settings
 from sunder.harness.core import execution
 from sunder.harness.core.spec.parameters import HARDSHIPS
 from sunder.harness.judging.failure import Failure
+from sunder.harness.judging.resource_limits import TimeIsUp
 from sunder.harness.judging.result import Result
 from sunder.harness.reproduce import shrinking
 from sunder.harness.reproduce.conditions import find_conditions
@@ -507,6 +509,18 @@ def test_a_failure_that_never_returns_has_no_needs_and_is_not_rare(
     found, _ = search(monkeypatch, make(1, Kill(N1)), lambda _: False, world, operations_seconds=0)
     assert (found.result, found.knows_conditions, found.minimal, found.is_rare) == (None, False, False, False)
     assert found.why == "it did not fail again in 6 attempts (6 s)"
+
+
+def test_a_search_says_that_its_budget_has_cut_an_attempt_off(monkeypatch: pytest.MonkeyPatch) -> None:
+    @contextmanager
+    def cut_off(seconds: float | None) -> Iterator[None]:
+        yield
+        if seconds is not None:
+            raise TimeIsUp
+
+    monkeypatch.setattr("sunder.harness.reproduce.shrinking.budget.at_most", cut_off)
+    found, _ = search(monkeypatch, make(1, Kill(N1)), lambda _: False, "lockstep", operations_seconds=0)
+    assert found.why.endswith("but the budget cut the last one off: raise --budget")
 
 
 def test_a_run_keeps_its_pins_only_if_it_has_drawn_its_other_choices_anew(
