@@ -9,7 +9,7 @@ from sunder.harness.core.interpreter import Interpreter
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.rounds.serving import ServiceWatch, find_patience_ns
 from sunder.harness.core.session import Session
-from sunder.history.generator import SECOND, TICK_NS, Generator, any_of, as_long_as, wait_until
+from sunder.history.generator import SECOND, TICK_NS, Context, Generator, Step, any_of, as_long_as, wait_until
 from sunder.nemeses.schedule import Schedule, TimedFault, follow_schedule
 
 GRACE_NS = 5 * SECOND
@@ -29,7 +29,7 @@ class Clients:
         self._session, self._now_ns, self._plan = session, session.world.now_ns, nemesis.plan
         self._served_max = served_max
         self.operations: Generator = any_of()
-        """What the clients send while they work. Each period of work asks this same object, so it must remember its progress."""
+        """What the clients send while they work. Each period of work goes on where the last one has ended."""
         self.patience_ns = find_patience_ns(session)
         """How long clients may wait for service."""
         self.interpreter = Interpreter(
@@ -49,9 +49,19 @@ class Clients:
         )
         lanes.on_free = self.interpreter.wake
 
+    def beside(self, lead: Generator) -> Generator:
+        """Returns a generator that sends `operations` as long as the lead lasts."""
+        return as_long_as(lead, self)
+
+    def op(self, ctx: Context) -> Step | None:
+        if (step := self.operations.op(ctx)) is None:
+            return None
+        ask, self.operations = step
+        return ask, self
+
     async def work(self, lead: Generator) -> None:
         """Runs the lead, and sends `operations` beside it until the lead has ended."""
-        await self.interpreter.advance(as_long_as(lead, self.operations))
+        await self.interpreter.advance(self.beside(lead))
 
     async def run_only(self, lead: Generator) -> None:
         """Runs the lead without `operations`."""

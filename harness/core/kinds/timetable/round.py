@@ -15,10 +15,7 @@ from sunder.history.generator import (
     NEVER,
     SECOND,
     TICK_NS,
-    Context,
     Generator,
-    Step,
-    as_long_as,
     time_limit,
 )
 from sunder.nemeses.fault import Settle
@@ -55,7 +52,7 @@ class TimetableRound(Round):
         self._pool = session.world.open_pool(
             PoolOutput(session.recorder, session.errors, self._count_unjudged)
         )
-        self.clients.operations = await self._pool.start(operations) if self._pool else _Continued(operations)
+        self.clients.operations = await self._pool.start(operations) if self._pool else operations
 
     @property
     def has_more(self) -> bool:
@@ -133,7 +130,7 @@ class TimetableRound(Round):
             lateness_max_ns=lateness_ns if keeps_gaps else NEVER,
         )
         lead = time_limit(deadline_ns - self.now_ns(), timetable)
-        return lead if self._is_quiet else as_long_as(lead, self.clients.operations)
+        return lead if self._is_quiet else self.clients.beside(lead)
 
     @property
     def _is_quiet(self) -> bool:
@@ -154,16 +151,3 @@ class TimetableRound(Round):
             await clients.work_while(lambda: not watch.is_served())
         if not self.nemesis.effects.standing:
             await clients.work_while(lambda: is_down(session))
-
-
-class _Continued:
-    """A generator that keeps its place from one round to the next."""
-
-    def __init__(self, generator: Generator) -> None:
-        self._generator = generator
-
-    def op(self, ctx: Context) -> Step | None:
-        if (step := self._generator.op(ctx)) is None:
-            return None
-        ask, self._generator = step
-        return ask, self

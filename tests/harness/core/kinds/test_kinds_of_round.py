@@ -8,6 +8,7 @@ from short_runs import run
 from sunder.harness.core import kinds
 from sunder.harness.core.kinds.timetable import Timetable
 from sunder.harness.core.kinds.timetable.round import TimetableRound
+from sunder.harness.core.spec.planning import families_in
 from sunder.nemeses import KILL, PAUSE
 from sunder.nemeses.schedule import Schedule
 
@@ -51,3 +52,11 @@ def test_a_further_kind_brings_its_own_plan_and_its_own_round(monkeypatch):
     injected = {op.f for op in history.nemesis}
     assert "kill" in injected and "pause" not in injected
     assert any(event.f == "announcement" for event in history.events)
+
+
+@pytest.mark.parametrize("kind", kinds.KINDS)
+@pytest.mark.parametrize("faults", [[], [PAUSE], [KILL, PAUSE]])
+def test_a_kind_plans_only_the_families_of_its_test(kind, faults):
+    """The checkers would ask for no evidence of any other family."""
+    test = make_test(LogStore(), faults=faults)
+    assert families_in(kind.plan_faults(test)) == {*test.families}
