@@ -42,7 +42,7 @@ def find_project(
         elif not (explicit or place.is_trusted(path)):
             raise UsageError(
                 f"{project} runs commands, and you have not used it on this machine yet: if you trust it, run `sunder try` "
-                f"once, or add {sh(t'--plugin {project}')}"
+                f"once, or add {sh(t'--plugin {str(project)}')}"
             )
         return project
     return None
