@@ -122,8 +122,8 @@ def test_a_refusal_by_a_living_node_sets_a_limit(tmp_path: Path, command: str, l
     assert code == 0 and limit in said, said
 
 
-def test_only_a_session_starts_nodes() -> None:
-    """A session records the exits and the alarms of its nodes. The preload only resets the clock of running ones."""
+def test_only_the_lifespan_of_a_run_starts_nodes() -> None:
+    """It records the exits and the alarms of its nodes. The preload only resets the clock of running ones."""
     files = (ROOT / "harness").rglob("*.py")
     starting = {each.name for each in files if re.search(r"world\.start\(", each.read_text())}
-    assert starting == {"session.py", "preload.py"}
+    assert starting == {"lifespan.py", "preload.py"}

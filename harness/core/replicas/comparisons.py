@@ -16,7 +16,7 @@ from sunder.history.generator import SECOND
 from sunder.workloads.requests import StoreWorkload
 
 ComparedKeys = Sequence[tuple[Session, str]]
-"""ComparedKeys, each with the session of its workload."""
+"""Keys, each with the session of its workload."""
 
 
 class Comparisons:
