@@ -184,7 +184,7 @@ def test_equal_input_gives_an_equal_page_whatever_the_hash_seed() -> None:
         "r = sample_runs.results(*sample_runs.verdicts(sample_runs.lost_write(h)))\n"
         "print(hashlib.sha256(render(h, r, sample_runs.logs(h), title='t', command='c').encode()).hexdigest())\n"
     )
-    here = Path(__file__).parent
+    here = Path(sample_runs.__file__).parent
     first, second = (python("-c", script, at=here, PYTHONHASHSEED=seed).stdout for seed in ("1", "2"))
     assert first == second != ""
 
