@@ -93,8 +93,8 @@ def find_common_digest(answers: Mapping[str, Sequence[Digest]]) -> Digest | None
 def find_arrivals(answers: Mapping[str, Sequence[Digest]], *, by_position: bool = False) -> dict[str, int]:
     """Returns for each node the index of the first answer with which it has caught up. Leaves out those that have not.
 
-    All have caught up when they have a common digest. `by_position`, which suits a cluster under load, it is enough to
-    reach the highest position among the first answers.
+    All have caught up when they have a common digest. With `by_position`, it is enough to reach the highest position
+    among the first answers. That suits a cluster whose clients write.
 
     >>> answers = {"n1": [Digest("c", 3), Digest("e", 5)], "n2": [Digest("a", 1), Digest("d", 4)]}
     >>> find_arrivals(answers), find_arrivals(answers, by_position=True)
