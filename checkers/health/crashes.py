@@ -465,8 +465,8 @@ def _alarm_before(ended: Exit, said: list[Match]) -> Match | None:
 
 def _is_caused(excuses: Excuses, ended: Exit, alarm: Match | None) -> bool:
     """Whether sunder has ended a process. One that panics while it shuts down or leaves the cluster has crashed."""
-    if is_provoked(ended.cause):
-        return True
+    if is_provoked(ended.cause):  # its handler may exit with any status, but must not crash
+        return ended.how not in FATAL_SIGNALS or ended.cause.endswith(FATAL_SIGNALS[ended.how])
     if not ended.cause and not _is_by_own_fault(excuses, ended):
         return False
     if alarm is not None and alarm.kind == "uncaught":

@@ -248,6 +248,10 @@ def test_sunder_explains_only_the_exits_that_it_can_cause(exit: Exit, panics: bo
     assert verdicts(run([exit], [logged(3, "panic: x")] * panics))[0].valid is valid
 
 
+def test_a_sent_signal_excuses_no_death_by_another_fatal_signal() -> None:
+    assert verdicts(run([ended(3, 139, "sunder sent SIGABRT")], []))[0].valid is Valid.INVALID
+
+
 def test_the_report_of_a_fatal_signal_is_no_crash_if_sunder_has_sent_it() -> None:
     aborted, report = ended(3, 134, "sunder sent SIGABRT"), logged(3, "Fatal Python error: Aborted")
     assert [each.valid for each in verdicts(run([aborted], [report]))] == [Valid.VALID, Valid.VALID]
