@@ -11,6 +11,9 @@ PRELOAD = "preload{}"
 FIRST_SENTINEL = 800_000_001
 """Sentinels are numbered from here. Their names look like those of canaries, which have proved that such keys work."""
 
+FIRST_PLAYED = 880_000_001
+"""The same for the keys of plays."""
+
 FIRST_IDLE = 890_000_001
 """The same for the keys that lie idle between their writes (harness/core/kinds/dense/key_lives.py)."""
 

@@ -6,6 +6,7 @@ from sunder.harness.core.assembly import Assembly
 from sunder.harness.core.spec.test import Test
 
 _PLACES = (
+    "plays:Plays",
     "dense:Dense",
     "soak:Soak",
     "timetable:Timetable",

@@ -86,6 +86,9 @@ class Parameters:
     dense: bool = declare(
         False, "search as a campaign does: short faults that overlap, and bursts of requests around them"
     )
+    plays: bool = declare_rare(
+        False, "without a leader: dense rounds are plays, which each tell the story of a few keys"
+    )
     reseed: Sequence[tuple[float, int]] = declare_rare(
         (), "from TIME on, choose operations and faults with this SEED", "TIME:SEED,...", by_file=True
     )

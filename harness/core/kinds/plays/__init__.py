@@ -1,0 +1,66 @@
+"""Plays: short rounds that tell the story of a few keys. nemeses/plays.py plans them, and `performance.py` performs them."""
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager
+from functools import cached_property, partial
+from typing import Any
+
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.kinds.timetable import Timetable
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.rounds.clients import Clients
+from sunder.harness.core.rounds.round import Round
+from sunder.harness.core.rounds.settle import Examiner
+from sunder.harness.core.session import Session
+from sunder.harness.core.spec import planning
+from sunder.harness.core.spec.test import Test
+from sunder.nemeses.plays import Plays as PlayInjections
+from sunder.nemeses.schedule import TimedFault
+from sunder.workloads.workload import Workload
+
+from .cast import Cast
+from .performance import Performance
+
+
+class PlayedKeys(Keys):
+    """Each play brings its own keys, so none has to retire."""
+
+    def __init__(self, test: Test) -> None:
+        super().__init__(test)
+        self.lifetime = None
+
+    def choose_for_round(self, workload: Workload, count: int) -> list[Any]:
+        return [key for key in self._list_free(workload) if key in self.written_ns][:count]
+
+    def list_final(self, workload: Workload) -> list[Any]:
+        return [key for key in super().list_final(workload) if key in self.used] or [*self.used]
+
+
+class PlayExaminer(Examiner):
+    @asynccontextmanager
+    async def _reading_victims(self, keys: Sequence[tuple[Session, Sequence[str]]]) -> AsyncGenerator[None]:
+        """The play has already asked its victims."""
+        yield
+
+
+class Plays(Timetable):
+    keys_class, examiner_class = PlayedKeys, PlayExaminer
+
+    @classmethod
+    def fits(cls, test: Test, *, has_judge: bool) -> bool:
+        return test.plays
+
+    @classmethod
+    def plan_faults(cls, test: Test, seed: int | None = None, begin_ns: int = 0) -> list[TimedFault]:
+        plays = partial(PlayInjections, election_ns=test.election_ns)
+        return planning.plan_faults(test, seed, begin_ns, plays, maintenance_ns=8 * test.election_ns)
+
+    @cached_property
+    def cast(self) -> Cast:
+        return Cast(self.session, self.keys, self.inspector)
+
+    def list_followers(self) -> list[Participant]:
+        return [*super().list_followers(), self.cast]
+
+    def open_round(self, clients: Clients) -> Round:
+        return Performance(self.session, self.nemesis, self.keys, clients, self.cast)

@@ -1,0 +1,67 @@
+"""Chooses the keys of each play, so that their replicas lie on the nodes that its faults hit."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.keys.new_keys import has_new_keys
+from sunder.harness.core.participant import Participant
+from sunder.harness.core.session import Session
+from sunder.harness.core.spec.inspector import Inspector
+from sunder.history.own_keys import FIRST_PLAYED
+
+FIRST_KEYS, KEYS_PER_PLAY = 16, 5
+"""How many keys are located before the first play, and after each one."""
+
+OLD_SHARE = 3
+"""One key in so many has been in an earlier play. It has lain idle since, and its tombstone may be gone."""
+
+
+@dataclass(eq=False)
+class PlayedKey:
+    name: str
+    replicas: Sequence[str]
+    writers: dict[str, None] = field(default_factory=dict[str, None])
+    """The nodes through which it was written."""
+    is_deleted: bool = False
+    """Whether its latest write was a delete."""
+
+
+class Cast(Participant):
+    """Asks where keys lie. A replay asks the same, so that its nodes get the same requests."""
+
+    def __init__(self, session: Session, keys: Keys, inspector: Inspector) -> None:
+        super().__init__(session)
+        self._keys, self._inspector = keys, inspector
+        self._known: list[PlayedKey] = []
+
+    async def set_up(self) -> None:
+        session = self.session
+        if has_new_keys(session, self._keys):
+            await self._locate(self._name_keys(FIRST_KEYS))
+        else:
+            await self._locate(session.workload.keys(session.test.workload_options))
+
+    async def end_round(self) -> None:
+        if has_new_keys(self.session, self._keys):
+            await self._locate(self._name_keys(KEYS_PER_PLAY))
+
+    def _name_keys(self, count: int) -> list[str]:
+        return [f"k{FIRST_PLAYED + len(self._known) + each}" for each in range(count)]
+
+    async def _locate(self, names: Sequence[str]) -> None:
+        found = await self._inspector.find_replicas(names) or {}
+        self._known += [PlayedKey(name, found.get(name) or self.session.world.nodes) for name in names]
+
+    def choose(self, nodes: Sequence[str], count: int, play: int) -> list[PlayedKey]:
+        """Returns keys with replicas on as many of these nodes as possible. The first two nodes matter most."""
+
+        def rank(key: PlayedKey) -> tuple[int, bool, int]:
+            missing = sum(
+                weight for node, weight in zip(nodes, (2, 2, 1), strict=False) if node not in key.replicas
+            )
+            return missing - self.session.draw("luck", play, key.name) % 2, not key.is_deleted, 0
+
+        ranked = sorted(self._known, key=rank)
+        old, new = ([key for key in ranked if bool(key.writers) is is_old] for is_old in (True, False))
+        return [*old[: count // OLD_SHARE], *new, *old[count // OLD_SHARE :]][:count]

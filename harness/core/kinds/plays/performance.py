@@ -1,0 +1,156 @@
+"""Performs plays: follows the cues before each step, and then hands that step to the nemesis."""
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from sunder.harness.core.keys.keys import Keys
+from sunder.harness.core.nemesis.nemesis import Nemesis
+from sunder.harness.core.rounds.clients import Clients
+from sunder.harness.core.rounds.round import Round
+from sunder.harness.core.session import Session
+from sunder.history.generator import NEVER, SECOND, TICK_NS, Context, wait_until
+from sunder.nemeses.draw import choose
+from sunder.nemeses.fault import STARTS
+from sunder.nemeses.harm import Harm
+from sunder.nemeses.plays import Backlog, Casting, Cue, CuedFault, Rest, Stream, Turn
+from sunder.nemeses.target import nodes_in
+
+from .cast import Cast, PlayedKey
+from .moves import Moves
+
+FIRST_MOVES = "blind", "blind", "blind", "blind", "blind put", "blind delete", "race"
+MOVES = (
+    *("read put", "read put", "put", "blind", "blind", "stale", "race"),
+    *("read delete", "read delete", "delete", "read put read delete", "read delete put"),
+    *("get", "put get"),
+)
+"""The moves of a key that is new, and of any other. They name the requests of `moves.py`.
+
+A `read` is a get that only fetches a context. In a `race`, two nodes get a put at the same time.
+"""
+
+AIMED_PERCENT = 70
+"""This share of the moves goes through the nodes of their cue. The others go through any node."""
+
+TURN_ELECTIONS = 3
+"""How long a turn waits for its requests, in election timeouts. Those to a node that is cut off may take that long."""
+
+STREAM_WRITES = 12
+"""The most writes of a stream through one node."""
+
+
+class Performance(Round):
+    def __init__(self, session: Session, nemesis: Nemesis, keys: Keys, clients: Clients, cast: Cast) -> None:
+        super().__init__(session, nemesis, keys, clients)
+        self._cast, self._effects = cast, nemesis.effects
+        self._moves = clients.operations = Moves(session)
+        self._played: list[PlayedKey] = []
+        self._roles: Sequence[str] = ()
+        self._cues = 0
+        """The number of cues so far, which makes their random choices differ."""
+
+    async def await_service(self) -> bool:
+        """The examination of the last play has shown that the nodes serve."""
+        return True
+
+    async def inject(self) -> bool:
+        steps, settle = self.plan.next_round
+        followed = None
+        for place, step in enumerate(steps := [*steps, settle] if settle else steps):
+            # A maintenance operation that awaits a write belongs between the cues of the next step and that step.
+            cued = next((each for each in steps[place:] if isinstance(each, CuedFault)), None)
+            if cued and cued is not followed and (cued is step or step.awaits_write_ns):
+                followed = cued
+                for cue in cued.cues:
+                    await self._follow(cue)
+            if step is settle or self.clients.interpreter.is_stopped:
+                break
+            self.plan.align(planned_ns=step.time, run_ns=self.now_ns())
+            await self.clients.hand_to_nemesis(step)
+            await self._await(lambda _: not self.clients.interpreter.is_nemesis_busy, self.find_deadline_ns())
+            self._moves.clear()
+            if self.clients.interpreter.is_nemesis_busy:
+                return False
+            for node in nodes_in(step.fault) if isinstance(step.fault, STARTS) else ():
+                self._note_restart(node)
+        return True
+
+    async def await_heals(self) -> None:
+        await self.clients.await_nemesis(rest=True)
+
+    def _note_restart(self, node: str) -> None:
+        if not self.test.world.simulated:
+            self._moves.note_crash(node)
+
+    # Cues
+
+    async def _follow(self, cue: Cue) -> None:
+        self._cues += 1
+        match cue:
+            case Casting(nodes, keys):
+                self._roles, self._played = nodes, self._cast.choose(nodes, keys, self.number)
+            case Turn():
+                for key in self._played:
+                    self._move(key, cue)
+                await self._await_moves(cue.span_ns)
+            case Backlog(writes):
+                keys = self._played[-2:]
+                for key in keys:
+                    self._add(key, self._choose_node(key, ()), "read put " * (writes // len(keys)))
+                await self._await_moves()
+            case Rest(span_ns):
+                await self._await(lambda _: False, self.now_ns() + span_ns)
+            case Stream(nodes, lead_ns):
+                for node, key in zip(filter(self._is_serving, nodes), reversed(self._played), strict=False):
+                    self._add(key, node, "blind " * STREAM_WRITES)
+                await self._await(self._moves.are_over, self.now_ns() + lead_ns)
+
+    def _move(self, key: PlayedKey, turn: Turn) -> None:
+        draw = partial(self.session.draw, "move", self._cues, key.name)
+        if draw("moves") % 100 >= turn.percent and key is not self._played[self._cues % len(self._played)]:
+            return
+        is_aimed = draw("is aimed") % 100 < AIMED_PERCENT
+        node = self._choose_node(key, (turn.nodes or self._list_differing(key)) if is_aimed else ())
+        move = choose(MOVES if key.writers and not key.is_deleted else FIRST_MOVES, draw, "kind")
+        due_ns = self.now_ns() + draw("delay") % (turn.span_ns + 1)
+        if move == "race":
+            move, others = "put", [each for each in key.replicas if each != node]
+            self._add(key, self._choose_node(key, others), move, due_ns)
+        self._add(key, node, move, due_ns)
+
+    def _add(self, key: PlayedKey, node: str, move: str, due_ns: int = 0) -> None:
+        """A node that is away cannot read for a context, so its client keeps the one that it has."""
+        if not node:
+            return
+        reads = self.test.workload_options.requests.contexts and node not in self._effects.list_away()
+        requests = ["get" if each == "read" else each for each in move.split() if reads or each != "read"]
+        self._moves.add(due_ns, node, key.name, requests)
+        if writes := [each for each in requests if each != "get"]:
+            key.writers[node], key.is_deleted = None, writes[-1] == "delete"
+
+    def _list_differing(self, key: PlayedKey) -> Sequence[str]:
+        return self._roles[:2]
+
+    def _choose_node(self, key: PlayedKey, preferred: Sequence[str]) -> str:
+        """Returns one of the preferred nodes if it can serve, or else any node. Returns "" if none can."""
+        serving = [*filter(self._is_serving, self.session.world.nodes)]
+        present = [node for node in serving if node not in self._effects.list_away()]
+        nodes = [node for node in preferred if node in serving] or present or serving or [""]
+        return choose(nodes, self.session.draw, "coordinator", self._cues, key.name, *preferred)
+
+    def _is_serving(self, node: str) -> bool:
+        """Whether a node has a client, and can answer it."""
+        halts = (fault.harm & (Harm.DOWN | Harm.FROZEN) for each, fault in self._effects.absences if each == node)
+        return self._moves.has_client(node) and not any(halts) and node not in self.session.cluster.unusable
+
+    # Waiting
+
+    async def _await_moves(self, span_ns: int = 0) -> None:
+        await self._await(self._moves.are_over, self.now_ns() + span_ns + TURN_ELECTIONS * self.test.election_ns)
+        self._moves.clear()
+
+    async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
+        """Lets the clients work until the condition holds. Waits one more tick, so that a replay keeps the order."""
+        await self.clients.work(wait_until(is_over, end_ns, poll_ns=SECOND))
+        await self.clients.work(wait_until(lambda _: False, self.now_ns() + TICK_NS))
