@@ -15,6 +15,7 @@ or it makes clocks wrong or links slow. *Cues* between the steps tell the client
 
 from collections.abc import Callable, Collection, Sequence
 from itertools import permutations
+from statistics import fmean
 from typing import NamedTuple
 
 from sunder.history.generator import MS, NEVER
@@ -47,6 +48,12 @@ NOTICE = 2
 
 PATIENCE = 6
 """How long a step waits for the requests before it, and for nodes that are starting, in election timeouts."""
+
+LENGTH = 4
+"""The time that the plan allows for the requests of a play, in election timeouts. Its rests add to that."""
+
+LONG_OPENING_PERCENT, LONG_ABSENCE_PERCENT = 30, 50
+"""How often these acts outlast one of the store's periods."""
 
 KEYS = 4, 4, 4, 4, 6, 16
 """The number of keys in a play. A few plays have many, so that batches and pages fill up."""
@@ -102,6 +109,12 @@ class CuedFault(TimedFault, frozen=True):
 
     cues: tuple[Cue, ...] = ()
     """What the clients do before it."""
+
+
+def estimate_play_ns(election_ns: int, periods_ns: Sequence[int]) -> float:
+    """Returns about how much of the time of a plan one play takes."""
+    long_ns = 1.5 * fmean(periods_ns) + min(periods_ns)
+    return (LENGTH + 1) * election_ns + (LONG_OPENING_PERCENT + LONG_ABSENCE_PERCENT) / 100 * long_ns
 
 
 def can_crash(family: Family) -> bool:
@@ -176,7 +189,7 @@ class _Play:
         self._steps: list[TimedFault] = []
         self._cues: list[Cue] = []
         """The cues of the next step."""
-        self._at_ns = MS
+        self._at_ns = LENGTH * plays.election_ns
         self._cut: Partition | None = None
         self._standing: list[Disruption] = []
         """The other faults that still need a heal."""
@@ -211,7 +224,7 @@ class _Play:
             self._add(Snapshot((self._victim,)))
         if self._chance("second turn", 50) or self._crash == Rollback.family:
             self._cues.append(Turn((self._victim, self._absentee), 60))
-        self._outlast_period("opening", 30)
+        self._outlast_period("opening", LONG_OPENING_PERCENT)
 
     def _keep_away(self) -> None:
         family = FAMILY[self._absence]
@@ -229,7 +242,7 @@ class _Play:
             self._cues.append(Backlog(log_uniform(*BACKLOG, self._draw, "backlog")))
         if self._chance("second absent turn", 40):
             self._cues.append(Turn((self._victim, self._partner), 50))
-        self._outlast_period("absence", 50)
+        self._outlast_period("absence", LONG_ABSENCE_PERCENT)
         if self._cut and self._chance("shift", 25):  # the absentee returns, and now misses the partner
             self._partition(self._isolate([self._partner]))
             self._cues.append(Turn((self._absentee,), 50))

@@ -10,7 +10,7 @@ from contextlib import suppress
 from datetime import datetime
 from functools import lru_cache
 from pathlib import Path
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, NamedTuple, cast
 
 import msgspec
 from msgspec import Meta
@@ -59,6 +59,18 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     """The systems that cannot run here, each with the reason. `configurations` leaves them out."""
 
 
+class Search(NamedTuple):
+    """Identifies a configuration of a campaign that only the budget ends."""
+
+    world: str
+    workload: str
+    plays: bool = False
+
+    @classmethod
+    def of(cls, s: Settings) -> Search:
+        return cls(s.world, s.workload, s.plays)
+
+
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
     """All that the user has asked of a campaign, in its file and on the command line."""
 
@@ -79,8 +91,8 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     planted: str | None = None
     """A bug that is planted in the build. The campaign treats it like a real one."""
     fails_on_unknown: bool = False
-    shares: dict[tuple[str, str], float] = {}
-    """If only the budget ends the campaign, maps each world and workload to its share of the time."""
+    shares: dict[Search, float] = {}
+    """If only the budget ends the campaign, the share of the time that each of its configurations gets."""
     omitted: tuple[str, ...] = ()
     """The workloads that the database has, but that do not fit into this campaign."""
     omitted_worlds: tuple[str, ...] = ()
@@ -122,7 +134,9 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         In a campaign that only the budget ends, the label leaves out the length of a job, because `--resume` with
         another budget may change that length.
         """
-        return f"system={s.system} world={s.world} workload={s.workload}" if self.shares else label(s)
+        if not self.shares:
+            return label(s)
+        return f"system={s.system} world={s.world} workload={s.workload}{' plays' if s.plays else ''}"
 
     @property
     def shrinks(self) -> bool:

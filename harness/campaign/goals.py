@@ -78,8 +78,11 @@ def _list_workloads(started: Started, jobs: Sequence[Outcome]) -> Iterator[tuple
     judged = {each.configuration for each in jobs if each.verdict is not Valid.UNKNOWN}
     passed = {(j.settings.system, j.settings.workload) for j in jobs if j.verdict is Valid.VALID}
     has_worlds = len({each.world for each in started.configurations.values()}) > 1
+    played = {each.workload for each in started.configurations.values() if each.plays}
     for label, each in started.configurations.items():
-        name = f"{each.workload} {find_world(each.world).where}" if has_worlds else each.workload
+        name = "plays" if each.plays else each.workload
+        name += " in mixed rounds" if each.workload in played and not each.plays else ""
+        name += f" {find_world(each.world).where}" if has_worlds else ""
         if not counts[label]:
             yield name, 0, f"no job has ended for {label}"
         elif (key := (each.system, each.workload)) not in passed:

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import goals, workarounds
-from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.config import Plan, Search
 from sunder.harness.campaign.coverage import FAILPOINT, FAULT
 from sunder.harness.campaign.entries import list_jobs
 from sunder.harness.campaign.job import Job
@@ -164,16 +164,19 @@ class Planner:
     def _choose_configuration(self, full: Collection[str]) -> str | None:
         """Returns the configuration that is furthest behind its share of the time, in the world that is furthest behind.
 
-        In a tie, the largest share wins. A slower world waits until its share has paid for a short job.
+        In a tie, the largest share wins. A slower world waits until its share has paid for a short job, and so do
+        the longer jobs beside plays.
         """
         usual = (1 + sum(self._seconds.values())) / (1 + self._ended.total())
+        has_plays = any(self.configurations[label].plays for label in self._seeds)
         weights = dict[str, tuple[float, float]]()
         spent, shares = defaultdict[str, float](float), defaultdict[str, float](float)
         for label in self._seeds:
             s, ended = self.configurations[label], self._ended[label]
             seconds = self._begun[label] * (self._seconds[label] / ended if ended else usual)
-            share = self.plan.shares[s.world, s.workload]
-            weights[label] = seconds / share, -share
+            share = self.plan.shares[Search.of(s)]
+            wait_seconds = find_world(s.world).attempt_seconds if has_plays and not s.plays else 0
+            weights[label] = (seconds + wait_seconds) / share, -share
             spent[s.world] += seconds
             shares[s.world] += share
         fastest = min((find_world(each).attempt_seconds for each in shares), default=0)

@@ -41,7 +41,7 @@ def leave_out_unfit(plan: Plan, seconds_max: float, tell: Callable[[str], None])
         )
         for part in plan.parts
     ]
-    shares = {key: share for key, share in plan.shares.items() if key[1] not in unfit}
+    shares = {key: share for key, share in plan.shares.items() if key.workload not in unfit}
     return replace(
         plan,
         parts=tuple(part for part in parts if part.configurations),

@@ -6,7 +6,7 @@ leaves out the real kernel and its TCP, and the simulator leaves out the built-i
 
 import math
 from collections.abc import Callable, Mapping, Sequence
-from itertools import filterfalse
+from itertools import filterfalse, groupby
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -21,7 +21,9 @@ from sunder.harness.config.registry import DATABASES, WORLDS, find_world
 from sunder.harness.config.settings import ALL, Settings
 from sunder.harness.config.variation import list_choices, list_families
 from sunder.harness.core.spec import declaration
+from sunder.harness.core.spec.validation import explain_no_plays
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
+from sunder.nemeses.plays import estimate_play_ns
 from sunder.workloads import WORKLOADS
 
 BUDGET = "1h"
@@ -35,6 +37,9 @@ JOBS_WANTED = 12
 
 Its length is chosen so that each workload gets about this many jobs, or more.
 """
+
+PLAYS_SHARE, PLAYS = 0.6, 5
+"""Without a leader, plays get this share of the time. One of their jobs has about PLAYS of them."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the other jobs run in simulated time.
@@ -107,6 +112,8 @@ def make_plan(
     elif not world and (servers := _list_servers(usual[0], own)):
         second = _Second(servers, SERVER_SHARE, SERVER_SECONDS_MIN * count_cores(), "the real server")
         shares = _share_with(chosen, second, core_seconds, tell)
+    if "plays" not in header.get("defaults", {}):
+        shares = _add_plays(shares)
     parts = [
         _write_part(each, header.get("defaults", {}), share * budget_seconds, is_server=each in servers)
         for each, share in shares
@@ -115,7 +122,7 @@ def make_plan(
     content = {**header, "defaults": defaults, "budget": budget, "parts": parts}
     plan = config.plan(content, name=system, source=system, **own)
     omitted = tuple(sorted({each.workload for each in usual} - {each.workload for each, _ in shares}))
-    by_name = {(each.world, each.workload): share for each, share in shares}
+    by_name = {config.Search.of(each): share for each, share in shares}
     worlds = tuple({each.world for each in (*usual, *servers)} - {each.world for each, _ in shares})
     return replace(plan, omitted=omitted, omitted_worlds=worlds, shares=by_name, first_jobs=tuple(invalid))
 
@@ -133,6 +140,18 @@ def _share_with(
         f"most jobs run {fast.where}, and {100 * second.share:.0f} % of the time goes to jobs {slow.where}, for {second.purpose}"
     )
     return _divide(main, 1 - second.share) + [(each, second.share / len(few)) for each in few]
+
+
+def _add_plays(shares: Sequence[tuple[Settings, float]]) -> list[tuple[Settings, float]]:
+    """Gives most of the time of each world to plays, if one of its workloads can have them."""
+    found = list[tuple[Settings, float]]()
+    for _, group in groupby(shares, key=lambda each: each[0].world):
+        own = [*group]
+        if playable := [each for each, _ in own if not explain_no_plays(make_test(each))]:
+            found.append((replace(playable[0], plays=True), PLAYS_SHARE * sum(share for _, share in own)))
+            own = [(each, (1 - PLAYS_SHARE) * share) for each, share in own]
+        found += own
+    return found
 
 
 def _list_servers(usual: Settings, own: Mapping[str, Any]) -> list[Settings]:
@@ -246,6 +265,7 @@ def _write_part(
     measures_outages = settings.outage_max_seconds or "outage_max" in chosen  # dense rounds cannot do that
     seconds = _plan_seconds(settings, share_seconds)
     own: dict[str, Any] = {"time": f"{seconds:g}s", "dense": None if measures_outages else True}
+    own |= {"plays": True} if settings.plays else {}
     if is_server:  # the simulator tests the larger clusters, which cost twice as much here
         sizes = list_choices(replace(settings, vary=("nodes",))).get("nodes", [settings.nodes])
         own["nodes"] = min(sizes)
@@ -262,6 +282,8 @@ def _plan_seconds(settings: Settings, share_seconds: float = math.inf) -> float:
     """
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9
+    if test.plays:
+        return round(PLAYS * estimate_play_ns(test.election_ns, test.periods_ns) / 1e9, 3)
     if not test.world.deterministic:
         return ELECTIONS * election_seconds
     seconds = ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds

@@ -44,7 +44,7 @@ def _leave_out(plan: Plan, system: str, world: str) -> Plan:
         else part
         for part in plan.parts
     ]
-    shares = {key: share for key, share in plan.shares.items() if key[0] != world}
+    shares = {key: share for key, share in plan.shares.items() if key.world != world}
     return replace(
         plan,
         parts=tuple(part for part in parts if part.configurations),

@@ -26,7 +26,7 @@ def make_trial(settings: Settings) -> Settings:
     """Returns the settings of a run that takes the steps of `sunder try` on the same database."""
     calm: dict[str, Any] = {"faults": None, "rounds": 0, "vary": (), "dense": False, "crashed_start": False}
     short: dict[str, Any] = {"time_seconds": 1.0, "preload_mb": 0, "large_values": False, "fail_fast": False}
-    return structs.replace(settings, trial=True, seed=1, **calm, **short)
+    return structs.replace(settings, trial=True, seed=1, plays=False, **calm, **short)
 
 
 def label(test: Test) -> Test:

@@ -257,6 +257,8 @@ def complete_settings(chosen: Mapping[str, Any]) -> dict[str, Any]:
         chosen.setdefault("world", world)
     if (bug := PLANTED_BUGS.get(chosen.get("planted_bug") or "")) and bug.is_in_server:
         chosen.setdefault("world", "lockstep")
+    if chosen.get("plays"):
+        chosen.setdefault("dense", True)
     usual = defaults(*(chosen.get(key) for key in ("preset", "world", "system")))
     if any(map((usual | chosen).get, ("faults", "rounds", "outage_max"))):
         usual.pop("dense", None)  # a project's default must not rule out what the user asks for

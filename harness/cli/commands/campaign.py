@@ -336,7 +336,7 @@ def list_jobs(plan: config.Plan) -> int:
         screen.out(f"build: {plan.repository.build}")
     seeds = Counter(label for label, _ in plan.list_jobs())
     for label, each in plan.labelled.items():
-        share = plan.shares.get((each.world, each.workload))
+        share = plan.shares.get(config.Search.of(each))
         amount = f"{100 * share:.0f} % of the time" if share else count(seeds[label], "seed")
         screen.out(f"{config.label(each)}  {amount}")
     total = "" if plan.shares else f", {count(seeds.total(), 'job')}"

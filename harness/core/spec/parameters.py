@@ -148,7 +148,7 @@ class Parameters:
             "large values",
             True,
             one_in=5,
-            applies=lambda test: not test.schedule or test.schedule.value_bytes_max != 0,
+            applies=lambda test: test.schedule.value_bytes_max != 0 if test.schedule else not test.plays,
             goal=Goal("large values", lambda history: bool(read_value_limit(history))),
         ),
     )

@@ -164,10 +164,25 @@ def _of_faults(test: Test) -> Iterator[str]:  # noqa: PLR0912  a flat list of in
         yield "the schedule in `faults` sets the time of every fault: leave creeping-rot out"
     if test.dense:
         yield from _of_dense_rounds(test)
+    if test.plays and (reason := explain_no_plays(test) if test.dense else "they are dense rounds"):
+        yield f"this run cannot have plays, because {reason}: {'leave them out' if test.dense else 'add --dense'}"
     if test.file_system not in RULES:
         yield f"there is no file system {test.file_system!r}: choose one of {', '.join(RULES)}"
     if test.creeping_rot and families != {"rot", "kill"}:
         yield "creeping-rot needs the faults rot and kill: add --nemesis rot,kill"
+
+
+def explain_no_plays(test: Test) -> str:
+    """Says why the rounds of a test cannot be plays, or returns ""."""
+    if not test.periods_ns:
+        return "the database has a leader, or orders all operations"
+    if not {"get", "put", "delete"} <= {*test.workload.operations} or len(parts_of(test.workload)) > 1:
+        return "they need the workload register"
+    if test.database.client.load is not None:
+        return "the client chooses its own operations with `load`"
+    if test.outage_max_seconds:
+        return "they send too few requests to measure outages"
+    return "" if len(test.nodes) > 1 else "they need several nodes"
 
 
 def _of_dense_rounds(test: Test) -> Iterator[str]:

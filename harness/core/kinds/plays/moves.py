@@ -73,7 +73,9 @@ class Moves:
         for move in self._waiting:
             if move.due_ns <= ctx.time and ctx.free & bit(move.thread):
                 return self._take(move), self
-        return Pending(min((each.due_ns for each in self._waiting if each.due_ns > ctx.time), default=NEVER)), self
+        return Pending(
+            min((each.due_ns for each in self._waiting if each.due_ns > ctx.time), default=NEVER)
+        ), self
 
     def _take(self, move: _Move) -> Ask:
         self._used |= bit(move.thread)

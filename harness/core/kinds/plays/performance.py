@@ -1,6 +1,5 @@
 """Performs plays: follows the cues before each step, and then hands that step to the nemesis."""
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -141,13 +140,17 @@ class Performance(Round):
 
     def _is_serving(self, node: str) -> bool:
         """Whether a node has a client, and can answer it."""
-        halts = (fault.harm & (Harm.DOWN | Harm.FROZEN) for each, fault in self._effects.absences if each == node)
+        halts = (
+            fault.harm & (Harm.DOWN | Harm.FROZEN) for each, fault in self._effects.absences if each == node
+        )
         return self._moves.has_client(node) and not any(halts) and node not in self.session.cluster.unusable
 
     # Waiting
 
     async def _await_moves(self, span_ns: int = 0) -> None:
-        await self._await(self._moves.are_over, self.now_ns() + span_ns + TURN_ELECTIONS * self.test.election_ns)
+        await self._await(
+            self._moves.are_over, self.now_ns() + span_ns + TURN_ELECTIONS * self.test.election_ns
+        )
         self._moves.clear()
 
     async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
