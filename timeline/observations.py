@@ -14,6 +14,9 @@ STAGES = ("quiet", "read")
 """The times at which nodes are observed. `quiet` is after recovery, but before any final read. `read` is after every
 key was read from all its primary replicas."""
 
+STORED = "stored"
+"""The observation with the ids that one node stores for some keys, at any time of a run."""
+
 
 class Stage(msgspec.Struct, frozen=True):
     """The last observation of each node in a stage."""

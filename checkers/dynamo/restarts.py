@@ -1,7 +1,7 @@
 """Checks that a restarted node still has the acknowledged writes that it had before.
 
 The other replicas soon repair such a node, so the final reads cannot see the loss. sunder therefore reads single nodes,
-while they run and right after each restart (harness/core/replicas/restart_reads.py).
+while they run and right after each restart (harness/core/replicas/looks.py).
 
 A node may show a value before it has synced it. So a value counts only if the node then ran undisturbed for SYNC_NS. A
 node is not judged once a fault may have destroyed its synced data, or moved its keys to other nodes.

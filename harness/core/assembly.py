@@ -31,8 +31,9 @@ from sunder.harness.core.replicas import open_inspector
 from sunder.harness.core.replicas.comparisons import Comparisons
 from sunder.harness.core.replicas.instruments import Instruments, StaleCopyProof
 from sunder.harness.core.replicas.ledger import Ledger
+from sunder.harness.core.replicas.looks import Looks, SampledLooks
 from sunder.harness.core.replicas.promise import Promise
-from sunder.harness.core.replicas.restart_reads import Restarts
+from sunder.harness.core.replicas.reader import has_unique_puts
 from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.load import Load
@@ -65,6 +66,7 @@ class Assembly(ABC):
     nemesis_class: ClassVar[type[Nemesis]] = Nemesis
     comparisons_class: ClassVar[type[Comparisons]] = Comparisons
     examiner_class: ClassVar[type[Examiner]] = Examiner
+    looks_class: ClassVar[type[Looks]] = SampledLooks
     served_max: ClassVar[int] = 100
     """The upper limit for the number of operations that must succeed before and after the faults of a round."""
     timed_keys_max: ClassVar[int] = NEVER
@@ -123,13 +125,13 @@ class Assembly(ABC):
         self.inspector = open_inspector(
             cluster, recorder, promise, self.ledger, uses_digests=self.uses_digests(promise)
         )
-        journal.listener = (
-            self._note if self.awaits_writes or self.inspector.follows_writes else self.keys.note
-        )
+        is_following = self.awaits_writes or self.inspector.follows_writes or self.inspector.reads_replicas
+        journal.listener = self._note if is_following else self.keys.note
         world.report_to(recorder)
         self.nemesis = self.nemesis_class(
             cluster, self.inspector, recorder, draw, planned, self.keys.name_now
         )
+        self.looks = self.looks_class(self.session, self.nemesis, self.inspector)
         self.alarms = AlarmWatch(cluster, test.possible_families, recorder)
         polling = ConstantPolling if test.world.pacing.polls_nodes else Polling
         self.polling = polling(self.session, self.alarms, self.nemesis.probes)
@@ -223,9 +225,8 @@ class Assembly(ABC):
     def list_followers(self) -> list[Participant]:
         """Returns the participants that read or judge while the rounds go on."""
         session, test, followers = self.session, self.test, list[Participant]()
-        restarts = Restarts(session, self.nemesis, self.inspector, self.ledger)
-        if restarts.is_useful and not test.world.simulated:
-            followers.append(restarts)
+        if self.inspector.reads_replicas and has_unique_puts(test.workload):
+            followers.append(self.looks)
         if session.judge and test.schedule is not None:
             followers.append(FailFastAtEnd(session, self.alarms))
         elif session.judge and test.fail_fast:
@@ -239,6 +240,7 @@ class Assembly(ABC):
     def _note(self, events: Sequence[Op]) -> None:
         self.keys.note(events)
         self.ledger.note(events)
+        self.looks.note(events)
 
     def _report_progress(self) -> None:
         session, plan, counts = self.session, self.nemesis.plan, self.session.recorder.counts

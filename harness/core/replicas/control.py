@@ -16,10 +16,11 @@ from sunder.checkers.health.digests import Digest
 from sunder.harness.common.errors import UsageError
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.digests import connect
-from sunder.harness.core.replicas.reader import Copy, ReplicaReader
+from sunder.harness.core.replicas.reader import ReplicaReader
 from sunder.harness.core.spec.client import has_method
 from sunder.harness.core.spec.declaration import is_leaderless
 from sunder.harness.core.spec.guarantees import compares_digests
+from sunder.harness.core.spec.inspector import Copy
 from sunder.harness.core.spec.parts import Replication, Timing, Tolerance
 from sunder.history.concerns import CONCERN, Concern
 from sunder.history.generator import MS, SECOND

@@ -1,7 +1,6 @@
 """Reads what single nodes store, through the client's methods `read_replica` and `replicas`."""
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import NamedTuple
 
 from sunder.harness.common.errors import UsageError
 from sunder.harness.common.tasks import concurrently
@@ -9,32 +8,31 @@ from sunder.harness.core.client.driver import DriverConnection
 from sunder.harness.core.cluster.cluster import RunningCluster
 from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.core.spec.client import has_method
+from sunder.harness.core.spec.inspector import Copy
 from sunder.workloads import body
 from sunder.workloads.connection import Definite, Indefinite
 from sunder.workloads.requests import StoreWorkload
 from sunder.workloads.several import parts_of
+from sunder.workloads.workload import Workload
 
 ATTEMPTS = 2
 """The first request after a node's restart may fail only because its connection is old."""
 
 
-class Copy(NamedTuple):
-    """What one replica holds of one key."""
-
-    ids: tuple[int | str, ...]
-    is_truncated: bool = False
-
-
 def find_readable_workload(cluster: RunningCluster) -> str:
-    """Returns the name of a workload of the run whose keys the client can read on single nodes, or "".
-
-    Each put must write a value that no other put writes.
-    """
-    parts = parts_of(cluster.test.workload)
-    others = (part for part in parts if not isinstance(part, StoreWorkload))
-    if not has_method(cluster.client, "read_replica") or any("put" in part.operations for part in others):
+    """Returns the name of a workload of the run whose keys the client can read on single nodes, or ""."""
+    workload = cluster.test.workload
+    if not (has_method(cluster.client, "read_replica") and has_unique_puts(workload)):
         return ""
-    return next((part.name for part in parts if isinstance(part, StoreWorkload)), "")
+    return next(part.name for part in parts_of(workload) if isinstance(part, StoreWorkload))
+
+
+def has_unique_puts(workload: Workload) -> bool:
+    """Whether a workload writes single keys, and each of its puts writes a value that no other put writes."""
+    writing = [
+        part for part in parts_of(workload) if isinstance(part, StoreWorkload) or "put" in part.operations
+    ]
+    return bool(writing) and all(isinstance(part, StoreWorkload) for part in writing)
 
 
 class ReplicaReader:
@@ -46,12 +44,12 @@ class ReplicaReader:
         self.errors: dict[str, str] = {}
         """The nodes that did not answer the latest request, each with its error."""
 
-    async def find_replicas(self, key: str) -> tuple[str, ...] | None:
-        """Returns the nodes that should store a key. None if no node says that."""
+    async def find_replicas(self, key: str, first: str = "") -> tuple[str, ...] | None:
+        """Returns the nodes that should store a key. None if no node says that. The node `first` is asked first."""
         members = tuple(node for node in self._cluster.world.nodes if node not in self._cluster.unusable)
         if not has_method(self._cluster.client, "replicas"):
             return members
-        for node in sorted(members, key=self.errors.__contains__):
+        for node in sorted(members, key=lambda node: (node in self.errors, node != first)):
             try:
                 named = await self._connect(node).list_replicas(key)
             except (Definite, Indefinite) as problem:
@@ -100,7 +98,7 @@ class ReplicaReader:
                 self.errors.pop(node, None)
                 copy = Copy(tuple(sorted(map(body.id_of, stored.values), key=str)), stored.truncated)
                 if self._polls:
-                    self._polls.add(node, key, copy, asked_ns, self._cluster.world.now_ns())
+                    self._polls.add(node, key, copy[:2], asked_ns, self._cluster.world.now_ns())
                 return copy
         return None
 

@@ -12,6 +12,7 @@ No replica must get an unacknowledged write. But once the clients rest, all repl
 difference is a lag then.
 """
 
+import asyncio
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
@@ -26,8 +27,8 @@ from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.core.replicas.promise import Promise
-from sunder.harness.core.replicas.reader import Copy, ReplicaReader
-from sunder.harness.core.spec.inspector import Acknowledged, Lag, Moment, Source
+from sunder.harness.core.replicas.reader import ReplicaReader
+from sunder.harness.core.spec.inspector import Acknowledged, Copy, Lag, Moment, Source
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import MS
 from sunder.history.recorder import Recorder
@@ -62,7 +63,8 @@ class ReplicaInspector(ClientInspector):
         self._read: Copies = {}
         """What they held before and after the final reads."""
         self._located: dict[str, tuple[str, ...]] = {}
-        """The replicas of the keys that `watch` or `read_stored` has read."""
+        """The replicas of the keys that have been asked for during the rounds."""
+        self._locating = asyncio.Lock()
 
     def open_reader(self) -> ReplicaReader:
         return ReplicaReader(self.cluster, self._workload, self._polls)
@@ -87,19 +89,32 @@ class ReplicaInspector(ClientInspector):
     def pack_changes(self) -> bytes:
         return self._polls.pack()
 
-    async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Sequence[int | str]] | None:
+    async def find_replicas(self, keys: Sequence[str]) -> Mapping[str, Sequence[str]] | None:
+        with closing(self.open_reader()) as reader:
+            return {key: self._located[key] for key in keys} if await self._locate(reader, keys) else None
+
+    async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Copy] | None:
         with closing(self.open_reader()) as reader:
             return await self._read_node(reader, node, keys)
 
+    async def _locate(self, reader: ReplicaReader, keys: Sequence[str], first: str = "") -> bool:
+        """Asks for the replicas of each key once. Returns False if no node answers."""
+        for key in (key for key in keys if key not in self._located):
+            async with self._locating:
+                if (nodes := self._located.get(key) or await reader.find_replicas(key, first)) is None:
+                    return False
+                self._located[key] = nodes
+        return True
+
     async def _read_node(
         self, reader: ReplicaReader, node: str, keys: Sequence[str]
-    ) -> Mapping[str, Sequence[int | str]] | None:
-        for key in (key for key in keys if key not in self._located):
-            if (nodes := await reader.find_replicas(key)) is None:
-                return None
-            self._located[key] = nodes
+    ) -> Mapping[str, Copy] | None:
+        if not await self._locate(reader, keys, node):
+            return None
         copies = await reader.read({key: [node] for key in keys if node in self._located[key]})
-        return {key: [*each[node].ids] for key, each in copies.items()} if all(copies.values()) else None
+        if not all(copies.values()):
+            return None
+        return {key: each[node]._replace(replicas=self._located[key]) for key, each in copies.items()}
 
     @property
     def follows_writes(self) -> bool:

@@ -31,6 +31,16 @@ class Acknowledged:
     """Returns the ids of those puts that a replica with these values lacks, judged by what their clients had read."""
 
 
+class Copy(NamedTuple):
+    """What one replica holds of one key."""
+
+    ids: tuple[int | str, ...]
+    is_truncated: bool = False
+    """Whether the key's vector clock has lost entries."""
+    replicas: tuple[str, ...] = ()
+    """All nodes that should store the key. Only `read_stored` sets it."""
+
+
 class Moment(NamedTuple):
     """The time from which a convergence time counts."""
 
@@ -134,7 +144,7 @@ class Inspector:
         """Records the state of a node regularly, while `goes_on` returns True: until the recovery has ended."""
 
     async def find_replicas(self, keys: Sequence[str]) -> Mapping[str, Sequence[str]] | None:
-        """Returns the nodes that store each key, for faults that aim at `primaries of KEY`. None if they are unknown."""
+        """Returns the nodes that should store each key, so that faults can aim at them. None if they are unknown."""
         return None
 
     @property
@@ -160,9 +170,10 @@ class Inspector:
     def reads_replicas(self) -> bool:
         return type(self).read_stored is not Inspector.read_stored
 
-    async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Sequence[int | str]] | None:
-        """Returns the ids of the values that a node stores for those of the keys of which it is a replica. None if it does
-        not answer. It must repair nothing, and record nothing.
+    async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Copy] | None:
+        """Returns what a node stores for those of the keys of which it is a replica. None if it does not answer.
+
+        It must repair nothing, and record nothing.
         """
         return None
 

@@ -12,6 +12,7 @@ from sunder.harness.core.spec.inspector import (
     OBSERVE_EVERY_NS,
     POLLS_BYTES_MAX,
     Acknowledged,
+    Copy,
     Inspector,
     Moment,
     Source,
@@ -125,11 +126,15 @@ class DynamoInspector(Inspector):
         answers = await asyncio.gather(*map(ask, self._hinting.values()))
         return None if None in answers else {key for hints in answers for _, key, _ in hints or ()}
 
-    async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Sequence[int | str]] | None:
+    async def read_stored(self, node: str, keys: Sequence[str]) -> Mapping[str, Copy] | None:
         probe = Probe(self._world.transport(node, client=STORED), node)
         with suppress(Refused, Silence), closing(probe.transport):
             self._primaries |= await probe.primaries([key for key in keys if key not in self._primaries])
-            return {key: await probe.stored(key) for key in keys if node in self._primaries[key]}
+            return {
+                key: (await probe.stored(key))._replace(replicas=tuple(self._primaries[key]))
+                for key in keys
+                if node in self._primaries[key]
+            }
 
     def follow_writes(self, moment: Moment, find_acknowledged: Callable[[], Acknowledged]) -> list[Source]:
         return [ChangeLogs(self._following, self._rings, self._world.now_ns, moment.at_ns, find_acknowledged)]

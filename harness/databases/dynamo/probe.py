@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from sunder.harness.core.spec.inspector import Copy
 from sunder.harness.core.spec.transport import Silence, Transport, build_request, split_response
 from sunder.store.changes import Query, Report
 from sunder.workloads.body import id_of
@@ -48,10 +49,11 @@ class Probe:
         ids = {key: _ids(record["values"]) for key, record in sorted(held.items())}
         return ids, [key for key, record in sorted(held.items()) if record["tombstones"]]
 
-    async def stored(self, key: str) -> list[int | str]:
-        """Returns the ids of the values of one key. A fallback node includes its hints."""
+    async def stored(self, key: str) -> Copy:
+        """Returns what the node holds of one key. A fallback node includes its hints."""
         page = await self._bytes(f"/admin/replica/{BUCKET}/{quote(key, safe='')}", may_lack=True)
-        return _ids(msgspec.json.decode(page).get("values", []))
+        record = msgspec.json.decode(page)
+        return Copy(tuple(sorted(_ids(record.get("values", [])), key=str)), record.get("truncated", False))
 
     async def hints(self) -> list[list[Any]]:
         """Returns the hints on the node's disk, each as [target node, key, ids of the values]."""
