@@ -546,7 +546,7 @@ def _restrict(observations: Iterable[Op], keys: Collection[Any]) -> Iterator[Op]
     """Removes all other keys from the observations of nodes. Otherwise, their values would seem to come from nowhere."""
     for event in observations:
         value: Any = event.value
-        if event.f in ("replica", "primaries") and type(value) is dict:
+        if event.f in ("replica", "primaries", "stored") and type(value) is dict:
             yield replace(event, value={key: value[key] for key in keys if key in value})
         elif event.f == "hints" and type(value) is list:
             hints = cast("list[Any]", value)

@@ -81,15 +81,17 @@ class Looks(Participant):
             yield
         finally:
             self._is_following = False
-            self._cancel()
+            await self._cancel()
 
     async def before_final_reads(self) -> None:
-        self._cancel()
+        await self._cancel()
 
-    def _cancel(self) -> None:
-        self._asked, self._starting = {}, set()
+    async def _cancel(self) -> None:
         for task in self._tasks:
             task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._asked.clear()
+        self._starting.clear()
 
     def note(self, events: Sequence[Op]) -> None:
         for event in events if self._is_following else ():
@@ -172,7 +174,7 @@ class Looks(Participant):
                     return
         finally:
             self._starting.discard(node)
-            self._asked.pop(node, None)
+            del self._asked[node]
 
     async def _look(self, node: str, keys: Sequence[str]) -> bool:
         """Returns whether the node has answered."""

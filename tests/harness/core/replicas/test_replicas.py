@@ -10,6 +10,7 @@ from short_runs import DigestClient, run
 import sunder
 from sunder.checkers.figures.convergence import Agreement, read_agreement
 from sunder.harness.core.kinds.soak.audits import Audits
+from sunder.harness.core.replicas.looks import Looks
 from sunder.harness.core.spec import live_judging
 from sunder.harness.explain import explanation
 from sunder.harness.explain.run.run_data import RunData
@@ -78,6 +79,7 @@ def test_real_nodes_are_read_while_their_keys_change(monkeypatch: pytest.MonkeyP
         polls = capture.unpack(check(store).recorded.changes)
         return len({(each.node, each.target) for each in polls if 0 < each.at_ns < HEALED_MS * 1e6})
 
+    monkeypatch.setattr(Looks, "note", lambda self, events: None)
     assert count_reads_before_the_heal() == 0
     monkeypatch.setattr(sunder.Simulator, "deterministic", False)
     assert count_reads_before_the_heal() > 20
