@@ -13,7 +13,7 @@ from sunder.harness.common import screen
 from sunder.harness.common.progress import Board, Row
 
 PREPARE, RECHECK = 0.15, 0.5
-"""The largest shares for a smoke test or the build of a clean clone, and for repeating the runs of open failures."""
+"""The largest shares for a trial or the build of a clean clone, and for repeating the runs of open failures."""
 
 BACKLOG = 0.5
 """The largest share that a resumed campaign spends on shrinking left over from the last command.

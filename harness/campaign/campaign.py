@@ -24,6 +24,7 @@ from sunder.harness.campaign import (
     saved_secrets,
     self_test,
     small_runs,
+    text_workloads,
 )
 from sunder.harness.campaign.budget import Budget, Deadline, Turn
 from sunder.harness.campaign.cluster.workers import Cluster
@@ -94,6 +95,7 @@ class Campaign:
         self._is_resumed, self._trace_seconds, self._rechecked = False, 0.0, set[str]()
         self._counts, self._folders, self._announced = Counter[Valid](), Counter[object](), set[object]()
         self._refresh_at, self._cpu = 0.0, CpuShare()
+        self._owes_text_trial = bool(plan.shares)
 
     def begin(self, source: Source | None, *, resume: bool) -> bool:
         """Begins a new campaign, or continues the last one. Returns whether it is new. `source` is that of its build command.
@@ -258,6 +260,10 @@ class Campaign:
                 return sabotaged
             if not (job := self.planner.choose(full)):
                 return None
+            if self._owes_text_trial and text_workloads.needs_trial(job.settings):
+                self._try_text()
+                if job.configuration not in self.plan.labelled:
+                    return choose(full)
             self.log.begin(job := job.with_folder(self.plan.folder))
             return job
 
@@ -279,6 +285,15 @@ class Campaign:
                     self.self_test.add(outcome)
                     self._announce(job, outcome)
         self._refresh()
+
+    def _try_text(self) -> None:
+        """Drops the workloads whose text the database cannot store. This costs a run, so it waits until one has its turn."""
+        self._owes_text_trial, seconds = False, self.budget.take(shares.PREPARE).seconds_left
+        self.plan = plan = text_workloads.leave_out_unfit(self.plan, seconds, screen.note)
+        self.planner.narrow(plan)
+        self.self_test.narrow(plan)
+        last = self.log.select(Started)[-1]
+        self.log.append(replace(last, configurations=plan.labelled, omitted=plan.omitted))
 
     @property
     def _search_end(self) -> Deadline:

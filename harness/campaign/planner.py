@@ -119,6 +119,15 @@ class Planner:
             return self._draw(label, islice(self._seeds[label], SEEDS_MAX), suspects)
         return None
 
+    def narrow(self, plan: Plan) -> None:
+        """Continues with a plan that has fewer configurations, and perhaps further `first_jobs`."""
+        self._drop(self.configurations.keys() - plan.labelled.keys())
+        self._again = deque(each for each in self._again if each.configuration in plan.labelled)
+        self._again += (
+            self._make_job(plan.label(s), s) for s in plan.first_jobs[len(self.plan.first_jobs) :]
+        )
+        self.plan = plan
+
     def retry(self, job: Job, outcome: Outcome) -> bool:
         """Puts a job back if it was stopped, or if chance may have caused its error. Returns whether it has done so."""
         if outcome.is_transient:

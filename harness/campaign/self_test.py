@@ -112,6 +112,10 @@ class SelfTest:
             if each.verdict and each.configuration in self._configurations:
                 self.add(each)
 
+    def narrow(self, plan: Plan) -> None:
+        """Stops waiting for jobs of the configurations that this plan has dropped."""
+        self._awaited &= plan.labelled.keys()
+
     def add(self, job: Outcome) -> None:
         """Learns from an ordinary job that has ended."""
         self._awaited.discard(job.configuration)

@@ -16,13 +16,17 @@ from sunder.harness.core.trials.text_trial import needs_text_trial
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
 
 
+def needs_trial(settings: Settings) -> bool:
+    return needs_text_trial(DATABASES[settings.system], settings.workload)
+
+
 def leave_out_unfit(plan: Plan, seconds_max: float, tell: Callable[[str], None]) -> Plan:
     """Returns the plan without the workloads whose text has not passed its trial within this time.
 
-    If the trial is invalid, it becomes the first job. A plan whose jobs the user has listed stays as it is.
+    If the trial is invalid, it becomes the next job. A plan whose jobs the user has listed stays as it is.
     """
     found = plan.configurations if plan.shares else ()
-    unfit = {each.workload for each in found if needs_text_trial(DATABASES[each.system], each.workload)}
+    unfit = {each.workload for each in found if needs_trial(each)}
     others = [each for each in found if each.workload not in unfit]
     if not (unfit and others):
         return plan

@@ -91,14 +91,17 @@ def make_plan(
     campaign file, such as `workers`.
 
     Without a `world`, chooses the worlds and tells why. A run of at most `smoke_test_seconds` shows whether simulated time
-    suits the database. Raises UsageError if the database cannot run any workload.
+    suits the database, unless that is its default. Raises UsageError if the database cannot run any workload.
     """
     configuration.must_exist("system", system)
     budget = budget or BUDGET
     budget_seconds = config.budget_of(budget)
     core_seconds = budget_seconds * count_cores()
     # A project may simulate time by default. Its campaign still needs the real world.
-    real = find_world(configuration.defaults(None, None, system).get("world", "")).confirmed_in
+    default = find_world(configuration.defaults(None, None, system).get("world", ""))
+    real = default.confirmed_in
+    if real:  # the project has found out already that simulated time suits it
+        smoke_test_seconds = 0
     implied = "ssh" if own.get("hosts") else configuration.find_implied_world(own)
     usual = _list_configurations(system, world or implied or real, own)
     invalid = list[Settings]()
@@ -133,7 +136,7 @@ def _share_with(
     """Divides the time between two worlds, if the second one can run here and its share is enough for a few jobs."""
     fast, slow = find_world(main[0].world), find_world(second.configurations[0].world)
     few = second.configurations[: int(second.share * core_seconds / second.seconds_min)]
-    if reason := slow.why_unavailable() or ("" if few else "the budget is too short"):
+    if reason := slow.why_unavailable() if few else "the budget is too short":
         tell(f"all jobs run {fast.where}, and none {slow.where}: {reason}")
         return _divide(main, 1)
     tell(

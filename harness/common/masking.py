@@ -22,6 +22,7 @@ import shutil
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, cached_property
+from itertools import chain
 from pathlib import Path, PurePath
 from typing import Any, cast
 from zlib import crc32
@@ -393,5 +394,5 @@ def _match_quoted(char: str) -> bytes:
 def _is_in_own_code(word: bytes) -> bool:
     from sunder.harness.common import own_code
 
-    pages = (file for kind in ("js", "css") for file in (own_code.TOP / "harness").rglob(f"*.{kind}"))
-    return any(word in file.read_bytes() for file in (*own_code.list_modules().values(), *pages))
+    pages = (own_code.TOP / name for name in own_code.list_files() if name.endswith((".js", ".css")))
+    return any(word in file.read_bytes() for file in chain(own_code.list_modules().values(), pages))

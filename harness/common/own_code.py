@@ -1,5 +1,6 @@
 """Finds and copies sunder's own code, in a checkout or in an installation."""
 
+import os
 import shutil
 from collections.abc import Sequence
 from importlib import import_module
@@ -25,9 +26,18 @@ def list_parts() -> list[str]:
 
 def list_modules() -> dict[str, Path]:
     """Returns the Python files by their paths in the installed package."""
-    of_parts = (file for part in list_parts() for file in sorted((TOP / part).rglob("*.py")))
     public = {file.name: file for file in sorted(PACKAGE.glob("*.py"))}
-    return public | {file.relative_to(TOP).as_posix(): file for file in of_parts}
+    return public | {name: TOP / name for name in list_files() if name.endswith(".py")}
+
+
+def list_files() -> list[str]:
+    """Returns the paths of all files of the parts below TOP, except compiled ones. pathlib would take ten times as long."""
+    found = list[str]()
+    for part in list_parts():
+        for folder, below, names in os.walk(TOP / part):
+            below[:] = (each for each in below if each != "__pycache__")
+            found += (f"{folder}/{name}".removeprefix(f"{TOP}/") for name in names)
+    return sorted(found, key=lambda name: name.split("/"))
 
 
 def copy_package(folder: Path, places: Sequence[str | Path] = (TOP,)) -> Path:

@@ -110,30 +110,6 @@ def apply(bug: PlantedBug, destination: Path, *, source: Path | None = None) -> 
 
 
 @contextmanager
-def freeze_code(revision: str | None) -> Generator[None]:
-    """Makes child processes import a copy of the current code, so that later changes of the files do not affect them.
-
-    Does nothing outside a checkout.
-    """
-    if not own_code.is_checkout():
-        yield
-        return
-    with scratch.folder("frozen") as copy:
-        package = own_code.copy_package(copy)
-        (package / REVISION).write_text(revision or "")
-        path = os.pathsep.join(filter(None, (str(copy), os.environ.get("PYTHONPATH"))))
-        before = {name: os.environ.get(name) for name in (FROZEN, "PYTHONPATH")}
-        os.environ.update({FROZEN: str(package), "PYTHONPATH": path})
-        try:
-            yield
-        finally:
-            for name, value in before.items():
-                os.environ.pop(name)
-                if value is not None:
-                    os.environ[name] = value
-
-
-@contextmanager
 def copy_with_bug(bug: PlantedBug) -> Generator[Variant]:
     """Like `apply`, but uses a temporary directory, which is deleted at the end of the `with` block."""
     with scratch.folder("bug") as directory:

@@ -25,8 +25,8 @@ from sunder.lockstep.supervisor.tracee import NUMBER, RAX, RIP, Address
 from sunder.machine.syscalls import Call
 
 FOLDER = find_cache() / "checkpoints"
-KEPT = 4
-"""The number of checkpoints in the cache. Each has about 40 MB."""
+KEPT = 8
+"""The number of checkpoints in the cache. Each has about 50 MB."""
 
 MAP_FIXED, SYSCALL_BYTES = 0x10, 2
 REGION = re.compile(r"(?m)^(\w+)-(\w+) (\S+) (\w+) \S+ \S+ *(.*)\n(?:.*\n)*?Anonymous: +(\d+)")

@@ -15,10 +15,11 @@ import click
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign import config, log, notes, projects, render, text_workloads, unaimed
+from sunder.harness.campaign import config, log, notes, projects, render, unaimed
 from sunder.harness.campaign.budget import PREPARE, Budget
 from sunder.harness.campaign.campaign import Campaign
 from sunder.harness.campaign.cluster.workers import connect
+from sunder.harness.campaign.frozen_code import freeze_code
 from sunder.harness.campaign.records import State
 from sunder.harness.campaign.render import page, text, webhook
 from sunder.harness.campaign.repository import (
@@ -47,7 +48,6 @@ from sunder.harness.config.project.place import is_project_file
 from sunder.harness.config.registry import WORLDS
 from sunder.harness.config.settings import Settings
 from sunder.harness.judging.resource_limits import TimeIsUp, at_most
-from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.results.environment import revision
 from sunder.harness.results.report import lists
 from sunder.history.plural import count
@@ -161,8 +161,6 @@ def campaign(
             budget.tell("preparing the worlds")
             with budget.paused():
                 plan = prepare_worlds(plan, screen.note)
-        if not dry_run:
-            plan = text_workloads.leave_out_unfit(plan, budget.take(PREPARE).seconds_left, screen.note)
         plan = replace(
             plan,
             workers=workers or plan.workers,

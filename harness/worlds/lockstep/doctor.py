@@ -1,5 +1,6 @@
 """Finds out whether lockstep works on this machine, and says how to get what it lacks."""
 
+from functools import cache
 from pathlib import Path
 
 from sunder.harness.common import scratch
@@ -56,6 +57,12 @@ def explain_obstacle(obstacle: str) -> str:
 
 def explain_system(found: str) -> str:
     return f"lockstep needs Linux {'.'.join(map(str, KERNEL_MIN))} or later on x86-64, and this is {found}"
+
+
+@cache
+def explain_refusal() -> str:
+    """Says why lockstep does not work here, or returns "". The answer costs a run, so a process asks only once."""
+    return examine().explain_refusal()
 
 
 def examine() -> Diagnosis:

@@ -1,4 +1,4 @@
-"""Keeps unpacked images and packages between runs, and deletes those that are no longer used.
+"""Keeps unpacked images, packages and copies of sunder between runs, and deletes those that are no longer used.
 
 A run holds a shared lock on the folder of each of its layers, so no other run deletes it. When a run ends, it deletes the
 layers that nobody has used for a week, and the older builds of each image.
@@ -21,16 +21,17 @@ import msgspec
 from sunder.lockstep import find_cache
 
 DESCRIPTION = "description.json"
+KINDS = "image", "packages", "code", "unfinished"
 UNUSED_S = 7 * 24 * 3600
 BUILDS_KEPT = 2
 """How many layers with one name stay. `sunder fixed` switches between two."""
 
 
 class Layer(msgspec.Struct, frozen=True, kw_only=True):
-    """Describes the files of an image, or those of the packages that this machine lacks."""
+    """Describes the files of an image, of the packages that this machine lacks, or of a copy of sunder."""
 
     name: str = ""
-    """The name of the image, or those of the packages."""
+    """The name of the image, those of the packages, or the path of the checkout."""
     folder: str = ""
     software: dict[str, str] = {}
     users: list[str] = []
@@ -85,9 +86,7 @@ def _create(place: Path, fill: Callable[[Path], Layer]) -> None:
 
 def _delete_unused() -> None:
     used: dict[Path, float] = {}
-    for place in (
-        each for kind in ("image", "packages", "unfinished") for each in find_cache().glob(f"{kind}-*")
-    ):
+    for place in (each for kind in KINDS for each in find_cache().glob(f"{kind}-*")):
         with suppress(OSError):
             used[place] = place.stat().st_mtime
     newer = Counter[str]()

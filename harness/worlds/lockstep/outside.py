@@ -3,6 +3,7 @@
 import os
 import shutil
 import sys
+import sysconfig
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
@@ -214,8 +215,9 @@ def _plan_controller(test: Test, job: Job, shared: Path, folders: list[Path]) ->
         needed += [str(each.parent) for each in plugins.watch_nodes(test)[0]]
     mounts, links = roots.mount_with_tmp([*folders, *map(Path, needed)])
     mounts.append(Mount(messages.FOLDER, (str(shared),), writes_through=True))
-    # The command says nothing about the project, so that all projects share one checkpoint.
-    paths = [each for each in job.paths if Path(each) not in folders or os.path.join(each, "sunder") in own]
+    # The command says nothing about the project or the caller, so that all of them share one checkpoint.
+    varying = [*folders, Path(sysconfig.get_path("scripts"))]
+    paths = [each for each in job.paths if Path(each) not in varying or os.path.join(each, "sunder") in own]
     environment = {name: value for name, value in job.variables.items() if fingerprint.OF_START.match(name)}
     environment["PYTHONPATH"] = os.pathsep.join(paths)
     return Start(

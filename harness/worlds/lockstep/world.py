@@ -109,7 +109,7 @@ class Lockstep(ContainerWorld):
     def why_unavailable(cls) -> str:
         from sunder.harness.worlds.lockstep import doctor
 
-        return doctor.examine().explain_refusal()
+        return doctor.explain_refusal()
 
     @classmethod
     def runs_max(cls) -> int:

@@ -12,13 +12,13 @@ from commands import ROOT, command, printed, python, refused, run_tests
 
 from sunder import UsageError
 from sunder.harness.campaign.config import Plan
+from sunder.harness.campaign.frozen_code import freeze_code
 from sunder.harness.campaign.projects import find_repository
 from sunder.harness.campaign.repository import copy_repository
 from sunder.harness.config import plugins, user_files
 from sunder.harness.config.configuration import resolve
 from sunder.harness.config.project.file import read_project
 from sunder.harness.config.project.place import trust
-from sunder.harness.planted_bugs.apply import freeze_code
 from sunder.harness.worlds.lockstep.fingerprint import list_variables
 from sunder.history.journal import read_journal
 

@@ -11,6 +11,7 @@ import pytest
 from commands import python
 from other_process import run_each
 
+from sunder.harness.campaign.frozen_code import freeze_code
 from sunder.harness.common import own_code
 from sunder.harness.config.configuration import REGISTRIES, resolve
 from sunder.harness.config.presets import PRESETS
@@ -140,9 +141,16 @@ def test_a_change_of_the_code_does_not_reach_a_running_campaign(
         "-c",
         "import sunder.store.node as node; print(node.__file__, hasattr(node, 'CHANGED'))",
     ]
-    with apply.freeze_code("abc1234"):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+
+    def ask_child():
+        return subprocess.run(where, capture_output=True, text=True, check=True).stdout.split()
+
+    with freeze_code("abc1234"):
+        first = ask_child()
+    with freeze_code("abc1234"):
         with (code / "store" / "node.py").open("a") as file:
             file.write("\nCHANGED = True\n")
-        used, changed = subprocess.run(where, capture_output=True, text=True, check=True).stdout.split()
-    assert changed == "False"
-    assert not Path(used).exists()  # the copy is gone after the campaign
+        assert ask_child() == first == [first[0], "False"]  # both campaigns have shared one copy
+    with freeze_code("abc1234"):
+        assert ask_child()[1] == "True"

@@ -1,12 +1,16 @@
 """`sunder try` and the default campaign use `cart` and `set` only if a store with siblings can hold their text."""
 
+import time
 from typing import Any
 
 import pytest
 from gossip_store import GossipStore, WithSiblings
 
 import sunder
-from sunder.harness.campaign import text_workloads, unaimed
+from sunder.harness.campaign import log, text_workloads, unaimed
+from sunder.harness.campaign.budget import Budget
+from sunder.harness.campaign.campaign import Campaign
+from sunder.harness.campaign.records import Started
 from sunder.harness.config.registry import DATABASES
 from sunder.harness.core import execution
 from sunder.harness.core.cluster import formation
@@ -125,3 +129,22 @@ def test_a_campaign_leaves_out_what_try_leaves_out(
     }
     assert (plan.omitted, bool(said)) == (omitted, bool(omitted))
     assert sum(plan.shares.values()) == pytest.approx(1)
+
+
+def test_a_campaign_tries_text_only_when_such_a_workload_has_its_turn(monkeypatch, tmp_path) -> None:
+    monkeypatch.setitem(DATABASES, "shop", type(make_test(Numeric).database))
+    monkeypatch.chdir(tmp_path)
+    plan, seen = unaimed.make_plan("shop", "1h", "sim", print), []
+
+    def choose_jobs(choose, *_):
+        for _ in range(30):
+            seen.append((choose(()).settings.workload, opened.select(Started)[-1].omitted))
+        yield from ()
+
+    with log.lock(plan.folder), log.open_log(plan.folder) as opened:
+        campaign = Campaign(plan, opened, Budget(time.monotonic(), 3600))
+        campaign.begin(None, resume=False)
+        monkeypatch.setattr(campaign.executor, "run", choose_jobs)
+        campaign._search(campaign.budget.plan_turn(shrinks=False, trace_seconds=0))
+    assert (seen[0][1], seen[-1][1]) == ((), ("cart", "set"))
+    assert {workload for workload, _ in seen} == {"register", "deletes"}
