@@ -52,14 +52,17 @@ PATIENCE = 6
 LENGTH = 4
 """The time that the plan allows for the requests of a play, in election timeouts. Its rests add to that."""
 
-LONG_OPENING_PERCENT, LONG_ABSENCE_PERCENT = 30, 50
+LONG_OPENING_PERCENT, LONG_ABSENCE_PERCENT = 35, 55
 """How often these acts outlast one of the store's periods."""
 
-KEYS = 4, 4, 4, 4, 6, 16
+KEYS = 3, 3, 4, 4, 4, 4, 5, 12
 """The number of keys in a play. A few plays have many, so that batches and pages fill up."""
 
-BACKLOG = 8, 64
+BACKLOG = 8, 32
 """The range for the number of writes in a backlog, which makes logs and queues grow."""
+
+SYNC_NS = 1_100 * MS
+"""A replica owes a value after a crash only if it has had a second to sync it."""
 
 LINK_DELAYS_MS = 20, 200
 
@@ -95,10 +98,10 @@ class Rest(NamedTuple):
 
 
 class Stream(NamedTuple):
-    """Keep writing through these nodes until the next step has been injected, which happens after `lead_ns`."""
+    """Keep writing through these nodes until the next step has been injected. It is due right after so many answers."""
 
     nodes: tuple[str, ...]
-    lead_ns: int
+    answers: int
 
 
 type Cue = Casting | Turn | Backlog | Rest | Stream
@@ -113,7 +116,7 @@ class CuedFault(TimedFault, frozen=True):
 
 def estimate_play_ns(election_ns: int, periods_ns: Sequence[int]) -> float:
     """Returns about how much of the time of a plan one play takes."""
-    long_ns = 1.5 * fmean(periods_ns) + min(periods_ns)
+    long_ns = 1.5 * fmean((fmean(periods_ns), max(periods_ns))) + min(periods_ns)
     return (LENGTH + 1) * election_ns + (LONG_OPENING_PERCENT + LONG_ABSENCE_PERCENT) / 100 * long_ns
 
 
@@ -238,7 +241,7 @@ class _Play:
         if self._chance("notice", 40):
             self._rest(NOTICE * self._plays.election_ns)
         self._cues.append(Turn((self._absentee, self._victim, self._partner), 70))
-        if self._chance("backlog", 15) or Harm.DISK_FULL in family.harm:
+        if self._chance("backlog", 10) or Harm.DISK_FULL in family.harm:
             self._cues.append(Backlog(log_uniform(*BACKLOG, self._draw, "backlog")))
         if self._chance("second absent turn", 40):
             self._cues.append(Turn((self._victim, self._partner), 50))
@@ -282,12 +285,14 @@ class _Play:
         if self._victim in self._list_down() and not is_of_all:
             self._restart()
         nodes = tuple(node for node in hit if node not in self._list_down())
+        if self._chance("time to sync", 60):
+            self._rest(SYNC_NS)
         if self._victim in nodes and self._wants(Skew.family, 50):
             # The clock changes before the crash, because only a running process can prove that.
             back_ns = self._at_ns + log_uniform(plays.election_ns, SKEW_MS_MAX * MS, self._draw, "old clock")
             self._inject(Skew({self._victim: -back_ns}))
         if not family.is_prompt or not family.crashes or self._chance("stream", 50):
-            self._cues.append(Stream((self._victim, self._partner), between(0, 20 * MS, self._draw, "lead")))
+            self._cues.append(Stream((self._victim, self._partner), between(1, 4, self._draw, "answers")))
         if nodes:
             self._inject(self._make_crash(family, nodes))
 
@@ -311,7 +316,8 @@ class _Play:
             self._partition(self._isolate([choose((self._absentee, self._partner), self._draw, "left out")]))
         self._cues.append(Turn((self._victim if self._victim in returning else self._absentee,), 60))
         if self._crash and FAMILY[self._crash].crashes_hard and self._chance("second crash", 25):
-            self._cues.append(Stream((self._victim,), between(0, 20 * MS, self._draw, "second lead")))
+            self._rest(SYNC_NS)
+            self._cues.append(Stream((self._victim,), 1))
             self._inject(FAMILY[self._crash].hit((self._victim,), self._draw, 1))
             if self._plays.allows(Partition.family):
                 self._partition(self._isolate([self._victim]))
@@ -388,7 +394,9 @@ class _Play:
         """With this chance, rests for longer than one of the store's periods."""
         if self._chance(f"long {purpose}", percent):
             periods_ns = self._scope.periods_ns
-            period_ns = choose(periods_ns, self._draw, "period", purpose)
+            period_ns = choose(
+                (*periods_ns, *[max(periods_ns)] * len(periods_ns)), self._draw, "period", purpose
+            )
             self._rest(between(period_ns, 2 * period_ns, self._draw, "rest", purpose) + min(periods_ns))
 
     # Random choices

@@ -38,7 +38,7 @@ JOBS_WANTED = 12
 Its length is chosen so that each workload gets about this many jobs, or more.
 """
 
-PLAYS_SHARE, PLAYS = 0.6, 5
+PLAYS_SHARE, PLAYS = 0.6, 8
 """Without a leader, plays get this share of the time. One of their jobs has about PLAYS of them."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3

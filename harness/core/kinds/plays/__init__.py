@@ -3,11 +3,10 @@
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
 from functools import cached_property, partial
-from typing import Any
 
-from sunder.harness.core.keys.keys import Keys
 from sunder.harness.core.kinds.timetable import Timetable
 from sunder.harness.core.participant import Participant
+from sunder.harness.core.replicas.looks import Looks
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.rounds.settle import Examiner
@@ -16,24 +15,9 @@ from sunder.harness.core.spec import planning
 from sunder.harness.core.spec.test import Test
 from sunder.nemeses.plays import Plays as PlayInjections
 from sunder.nemeses.schedule import TimedFault
-from sunder.workloads.workload import Workload
 
-from .cast import Cast
+from .cast import Cast, PlayedKeys
 from .performance import Performance
-
-
-class PlayedKeys(Keys):
-    """Each play brings its own keys, so none has to retire."""
-
-    def __init__(self, test: Test) -> None:
-        super().__init__(test)
-        self.lifetime = None
-
-    def choose_for_round(self, workload: Workload, count: int) -> list[Any]:
-        return [key for key in self._list_free(workload) if key in self.written_ns][:count]
-
-    def list_final(self, workload: Workload) -> list[Any]:
-        return [key for key in super().list_final(workload) if key in self.used] or [*self.used]
 
 
 class PlayExaminer(Examiner):
@@ -44,7 +28,7 @@ class PlayExaminer(Examiner):
 
 
 class Plays(Timetable):
-    keys_class, examiner_class = PlayedKeys, PlayExaminer
+    keys_class, examiner_class, looks_class = PlayedKeys, PlayExaminer, Looks
 
     @classmethod
     def fits(cls, test: Test, *, has_judge: bool) -> bool:
@@ -63,4 +47,5 @@ class Plays(Timetable):
         return [*super().list_followers(), self.cast]
 
     def open_round(self, clients: Clients) -> Round:
-        return Performance(self.session, self.nemesis, self.keys, clients, self.cast)
+        assert isinstance(self.keys, PlayedKeys)
+        return Performance(self.session, self.nemesis, self.keys, clients, self.cast, self.looks)

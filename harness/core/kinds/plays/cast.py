@@ -1,14 +1,18 @@
 """Chooses the keys of each play, so that their replicas lie on the nodes that its faults hit."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from typing import Any
 
 from sunder.harness.core.keys.keys import Keys
 from sunder.harness.core.keys.new_keys import has_new_keys
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec.inspector import Inspector
+from sunder.harness.core.spec.test import Test
+from sunder.history.op import Op
 from sunder.history.own_keys import FIRST_PLAYED
+from sunder.workloads.workload import Workload
 
 FIRST_KEYS, KEYS_PER_PLAY = 16, 5
 """How many keys are located before the first play, and after each one."""
@@ -21,10 +25,32 @@ OLD_SHARE = 3
 class PlayedKey:
     name: str
     replicas: Sequence[str]
-    writers: dict[str, None] = field(default_factory=dict[str, None])
-    """The nodes through which it was written."""
+    is_old: bool = False
+    """Whether it has been written."""
     is_deleted: bool = False
     """Whether its latest write was a delete."""
+
+
+class PlayedKeys(Keys):
+    """Each play brings its own keys, so none has to retire."""
+
+    def __init__(self, test: Test) -> None:
+        super().__init__(test)
+        self.lifetime = None
+        self.has_failed: dict[int, bool] = {}
+        """Whether the latest request of each client thread has failed."""
+
+    def note(self, events: Sequence[Op]) -> None:
+        super().note(events)
+        for event in events:
+            if isinstance(event.process, int):
+                self.has_failed[event.process % self._test.concurrency] = event.type in ("fail", "info")
+
+    def choose_for_round(self, workload: Workload, count: int) -> list[Any]:
+        return [key for key in self._list_free(workload) if key in self.written_ns][:count]
+
+    def list_final(self, workload: Workload) -> list[Any]:
+        return [key for key in super().list_final(workload) if key in self.used] or [*self.used]
 
 
 class Cast(Participant):
@@ -56,12 +82,12 @@ class Cast(Participant):
     def choose(self, nodes: Sequence[str], count: int, play: int) -> list[PlayedKey]:
         """Returns keys with replicas on as many of these nodes as possible. The first two nodes matter most."""
 
-        def rank(key: PlayedKey) -> tuple[int, bool, int]:
+        def rank(key: PlayedKey) -> tuple[int, bool]:
             missing = sum(
                 weight for node, weight in zip(nodes, (2, 2, 1), strict=False) if node not in key.replicas
             )
-            return missing - self.session.draw("luck", play, key.name) % 2, not key.is_deleted, 0
+            return missing - self.session.draw("luck", play, key.name) % 2, not key.is_deleted
 
         ranked = sorted(self._known, key=rank)
-        old, new = ([key for key in ranked if bool(key.writers) is is_old] for is_old in (True, False))
+        old, new = ([key for key in ranked if key.is_old is is_old] for is_old in (True, False))
         return [*old[: count // OLD_SHARE], *new, *old[count // OLD_SHARE :]][:count]

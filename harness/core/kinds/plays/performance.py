@@ -1,10 +1,11 @@
 """Performs plays: follows the cues before each step, and then hands that step to the nemesis."""
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from sunder.harness.core.keys.keys import Keys
 from sunder.harness.core.nemesis.nemesis import Nemesis
+from sunder.harness.core.replicas.looks import Looks
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.session import Session
@@ -15,7 +16,7 @@ from sunder.nemeses.harm import Harm
 from sunder.nemeses.plays import Backlog, Casting, Cue, CuedFault, Rest, Stream, Turn
 from sunder.nemeses.target import nodes_in
 
-from .cast import Cast, PlayedKey
+from .cast import Cast, PlayedKey, PlayedKeys
 from .moves import Moves
 
 FIRST_MOVES = "blind", "blind", "blind", "blind", "blind put", "blind delete", "race"
@@ -35,15 +36,17 @@ AIMED_PERCENT = 70
 TURN_ELECTIONS = 3
 """How long a turn waits for its requests, in election timeouts. Those to a node that is cut off may take that long."""
 
-STREAM_WRITES = 12
+STREAM_WRITES = 6
 """The most writes of a stream through one node."""
 
 
 class Performance(Round):
-    def __init__(self, session: Session, nemesis: Nemesis, keys: Keys, clients: Clients, cast: Cast) -> None:
+    def __init__(
+        self, session: Session, nemesis: Nemesis, keys: PlayedKeys, clients: Clients, cast: Cast, looks: Looks
+    ) -> None:
         super().__init__(session, nemesis, keys, clients)
-        self._cast, self._effects = cast, nemesis.effects
-        self._moves = clients.operations = Moves(session)
+        self._cast, self._looks, self._effects = cast, looks, nemesis.effects
+        self._moves = clients.operations = Moves(session, keys)
         self._played: list[PlayedKey] = []
         self._roles: Sequence[str] = ()
         self._cues = 0
@@ -71,16 +74,18 @@ class Performance(Round):
             self._moves.clear()
             if self.clients.interpreter.is_nemesis_busy:
                 return False
-            for node in nodes_in(step.fault) if isinstance(step.fault, STARTS) else ():
-                self._note_restart(node)
+            if isinstance(step.fault, STARTS):
+                await self._welcome(nodes_in(step.fault))
         return True
 
     async def await_heals(self) -> None:
         await self.clients.await_nemesis(rest=True)
 
-    def _note_restart(self, node: str) -> None:
-        if not self.test.world.simulated:
+    async def _welcome(self, nodes: Sequence[str]) -> None:
+        """Waits until sunder has seen what these nodes still store after their start."""
+        for node in nodes:
             self._moves.note_crash(node)
+        await self._await_looks()
 
     # Cues
 
@@ -93,6 +98,7 @@ class Performance(Round):
                 for key in self._played:
                     self._move(key, cue)
                 await self._await_moves(cue.span_ns)
+                await self._await_looks()
             case Backlog(writes):
                 keys = self._played[-2:]
                 for key in keys:
@@ -100,10 +106,14 @@ class Performance(Round):
                 await self._await_moves()
             case Rest(span_ns):
                 await self._await(lambda _: False, self.now_ns() + span_ns)
-            case Stream(nodes, lead_ns):
+            case Stream(nodes, answers):
+                completed, end_ns = self.session.recorder.completed, self.now_ns() + self.test.election_ns
+                enough = completed.total() + answers
                 for node, key in zip(filter(self._is_serving, nodes), reversed(self._played), strict=False):
                     self._add(key, node, "blind " * STREAM_WRITES)
-                await self._await(self._moves.are_over, self.now_ns() + lead_ns)
+                await self._await(
+                    lambda ctx: completed.total() >= enough or self._moves.are_over(ctx), end_ns
+                )
 
     def _move(self, key: PlayedKey, turn: Turn) -> None:
         draw = partial(self.session.draw, "move", self._cues, key.name)
@@ -111,7 +121,7 @@ class Performance(Round):
             return
         is_aimed = draw("is aimed") % 100 < AIMED_PERCENT
         node = self._choose_node(key, (turn.nodes or self._list_differing(key)) if is_aimed else ())
-        move = choose(MOVES if key.writers and not key.is_deleted else FIRST_MOVES, draw, "kind")
+        move = choose(MOVES if key.is_old and not key.is_deleted else FIRST_MOVES, draw, "kind")
         due_ns = self.now_ns() + draw("delay") % (turn.span_ns + 1)
         if move == "race":
             move, others = "put", [each for each in key.replicas if each != node]
@@ -126,10 +136,13 @@ class Performance(Round):
         requests = ["get" if each == "read" else each for each in move.split() if reads or each != "read"]
         self._moves.add(due_ns, node, key.name, requests)
         if writes := [each for each in requests if each != "get"]:
-            key.writers[node], key.is_deleted = None, writes[-1] == "delete"
+            key.is_old, key.is_deleted = True, writes[-1] == "delete"
 
     def _list_differing(self, key: PlayedKey) -> Sequence[str]:
-        return self._roles[:2]
+        """Returns the replicas that have shown something else than most did, or else the victim and the absentee."""
+        held = {node: (*self._looks.held(key.name).get(node, ()),) for node in key.replicas}
+        [(usual, _)] = Counter(held.values()).most_common(1)
+        return [node for node, ids in held.items() if ids != usual] or self._roles[:2]
 
     def _choose_node(self, key: PlayedKey, preferred: Sequence[str]) -> str:
         """Returns one of the preferred nodes if it can serve, or else any node. Returns "" if none can."""
@@ -152,6 +165,12 @@ class Performance(Round):
             self._moves.are_over, self.now_ns() + span_ns + TURN_ELECTIONS * self.test.election_ns
         )
         self._moves.clear()
+
+    async def _await_looks(self) -> None:
+        looking = self.session.world.spawn(self._looks.catch_up(), name="looking")
+        looking.add_done_callback(lambda _: self.clients.interpreter.wake())
+        await self._await(lambda _: looking.done(), self.now_ns() + TURN_ELECTIONS * self.test.election_ns)
+        looking.cancel()
 
     async def _await(self, is_over: Callable[[Context], bool], end_ns: int = NEVER) -> None:
         """Lets the clients work until the condition holds. Waits one more tick, so that a replay keeps the order."""
