@@ -6,6 +6,7 @@ client: siblings_client.py
 nodes: 5
 port: 8000
 files: [bin/ring]
+environment: {GOMAXPROCS: "1"}   # fewer system calls, so lockstep is faster
 peer: $NODE=$ADDRESS:$PORT
 command: >-
   exec bin/ring -name $NODE -listen :$PORT -members $PEERS -data $DATA -versions $VERSIONS -quorums $QUORUMS
