@@ -7,7 +7,10 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from yields.checkouts import ALWAYS, EARLY_SYNC, LEDGER, RAFT, TOP, apply_edit
+from bench_yield import describe
+from yields import ring
+from yields.campaigns import Campaign, Job
+from yields.checkouts import ALWAYS, EARLY_SYNC, LEDGER, RAFT, TOP, Side, apply_edit
 from yields.cpu import find_own_cgroup, start_counted
 from yields.intervals import Sample, compare_finds, compare_yields, compute_yield
 from yields.known_bugs import PATCHES
@@ -107,3 +110,38 @@ def test_the_patches_fit_the_raft_store_and_each_tripwire_has_a_real_mistake() -
     assert {*TRIPWIRES} <= {*PATCHES}
     for patch in (RAFT / "tripwires.patch", *PATCHES.values()):
         subprocess.run(["patch", "--silent", "--dry-run", "-p1", "-i", patch], cwd=RAFT, check=True)
+
+
+def test_the_patches_fit_the_store_with_the_ring_and_name_a_mode() -> None:
+    for patch in ring.RING.glob("*/*.patch"):
+        command = ["patch", "--silent", "--dry-run", "--fuzz=0", "-p1", "-i", patch]
+        subprocess.run(command, cwd=ring.RING, check=True)
+        assert ring.read_mode(patch) in ring.MODES
+
+
+def test_the_output_says_nothing_about_a_mistake_that_is_set_aside() -> None:
+    campaign = Campaign(subject="01", number=2, cpu_seconds=12, jobs=[Job("invalid")], found="a lost write")
+    assert describe(campaign, ring.SET_ASIDE[0]) == "01-2: 12 s, found"
+
+
+def test_the_totals_of_the_ring_cover_only_the_tries_that_all_arms_have_made() -> None:
+    def make(subject: str, seconds: float, found: str | None = None) -> Campaign:
+        return Campaign(subject=subject, number=1, cpu_seconds=seconds, wall_seconds=seconds, found=found)
+
+    base, head = (Side(name, Path(), Path(), "") for name in ("base", "head"))
+    results = {
+        base: [make("01", 40, "red"), make("02", 60), make("none-sloppy", 60)],
+        head: [
+            make("01", 5, "red"),
+            make("02", 15, "red"),
+            make("03", 1, "red"),
+            make("none-sloppy", 9, "red"),
+        ],
+    }
+    *_, of_base, of_head, ratio, alarm = ring.report(results)
+    assert of_base.endswith(
+        "100 CPU seconds, 0.0100 finds per CPU second; 1 of 2 mistakes found within the limit"
+    )
+    assert of_head.startswith("head: 2 finds in 2 tries")
+    assert "head over base: 10.00 times" in ratio
+    assert alarm.startswith("The correct store was red on head")

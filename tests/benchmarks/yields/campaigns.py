@@ -6,6 +6,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
+import time
 import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,6 +37,8 @@ class Subject:
     name: str
     prepare: Callable[[Path], list[str]]
     """Builds it in an empty folder. Returns the arguments of `sunder run` that name it."""
+    digest: str = ""
+    """Changes with its files, unless the digest of a side covers them."""
     cpu_seconds: float
     campaigns: int = 1
     world: str = "lockstep"
@@ -46,6 +49,12 @@ class Subject:
     """A campaign file that is aimed at its bug."""
     variables: Mapping[str, str] = field(default_factory=dict)
     ends_when_found: bool = False
+    counts_last_job: bool = True
+    """Whether the job that the limit interrupts may still be a find."""
+    is_secret: bool = False
+    """The output says nothing about its jobs and failures."""
+    classic_workloads: Sequence[str] = ()
+    """The workloads of the arm `classic`, which leaves out subjects without any."""
     signs: str = ""
     """A pattern for the log of a node. It tells this bug from the others that a release has."""
 
@@ -72,6 +81,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     """Identifies the code and the limit that it ran with."""
     cpu_seconds: float
     """Ends at the find, if there is one."""
+    wall_seconds: float = 0
     jobs: list[Job] = []
     found: str | None = None
     """The message of the first red job with the signs of the bug."""
@@ -88,6 +98,13 @@ Results = Mapping[Side, Sequence[Campaign]]
 
 def locate(side: Side, subject: str, number: int) -> Path:
     return side.folder / f"{subject}-{number}"
+
+
+def read_result(folder: Path) -> Campaign | None:
+    """Returns the campaign that has ended in this folder, if any."""
+    with suppress(FileNotFoundError):
+        return msgspec.json.decode((folder / RESULT).read_bytes(), type=Campaign)
+    return None
 
 
 def run_all(sides: Sequence[Side], subjects: Sequence[Subject]) -> Iterator[tuple[Side, Campaign]]:
@@ -112,10 +129,10 @@ def run_all(sides: Sequence[Side], subjects: Sequence[Subject]) -> Iterator[tupl
 
 def _run_once(side: Side, subject: Subject, number: int, stopping: Event) -> Campaign:
     """Runs a campaign, unless it has ended before with the same inputs."""
-    folder, inputs = locate(side, subject.name, number), f"{side.digest} {subject.cpu_seconds:g}"
-    with suppress(FileNotFoundError):
-        if (earlier := msgspec.json.decode((folder / RESULT).read_bytes(), type=Campaign)).inputs == inputs:
-            return earlier
+    folder = locate(side, subject.name, number)
+    inputs = f"{side.digest}{subject.digest} {subject.cpu_seconds:g}"
+    if (earlier := read_result(folder)) and earlier.inputs == inputs:
+        return earlier
     shutil.rmtree(folder, ignore_errors=True)  # a campaign learns from the earlier ones
     (folder / LEDGERS).mkdir(parents=True)
     words = subject.prepare(folder)
@@ -158,21 +175,28 @@ def _watch(counted: Counted, subject: Subject, number: int, folder: Path, stoppi
                     return job.message
         return None
 
-    found, seconds = None, 0.0
+    found, seconds, began = None, 0.0, time.monotonic()
     while found is None and seconds < subject.cpu_seconds and process.poll() is None:
         if stopping.wait(POLL_SECONDS):
             raise KeyboardInterrupt
         found, seconds = find_bug(), counted.read_seconds()
         ledgers = dict.fromkeys(os.listdir(folder / LEDGERS), seconds) | ledgers
+    wall_seconds = time.monotonic() - began
     process.terminate()
     process.wait(CLOSE_SECONDS_MAX)
     if stopping.wait(POLL_SECONDS):  # Ctrl-C has ended the campaign early
         raise KeyboardInterrupt
-    if found is None:
+    if found is None and subject.counts_last_job:
         found, seconds = find_bug(), counted.read_seconds()
     jobs = read_jobs(folder)
     return Campaign(
-        subject=subject.name, number=number, cpu_seconds=seconds, jobs=jobs, found=found, ledgers=ledgers
+        subject=subject.name,
+        number=number,
+        cpu_seconds=seconds,
+        wall_seconds=wall_seconds,
+        jobs=jobs,
+        found=found,
+        ledgers=ledgers,
     )
 
 

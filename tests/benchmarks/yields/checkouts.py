@@ -117,7 +117,7 @@ def copy_checkout(checkout: Path, code: Path, edits: Sequence[Edit]) -> Side:
         file = code / edit.file
         file.write_text(apply_edit(edit, file.read_text("utf-8") if file.exists() else ""), "utf-8")
     product = (file for part in (code / "src/sunder").iterdir() for file in (part, *part.glob("**/*")))
-    digest = _hash_files([*sorted(product), *(RAFT / each for each in _list_files(RAFT))])
+    digest = hash_files([*sorted(product), *(RAFT / each for each in _list_files(RAFT))])
     return Side(code.parent.name, code.parent, code, digest)
 
 
@@ -127,5 +127,5 @@ def _list_files(folder: Path, *patterns: str) -> list[str]:
     return sorted(name for name in names.split("\0") if name and os.path.lexists(folder / name))
 
 
-def _hash_files(files: Iterable[Path]) -> str:
+def hash_files(files: Iterable[Path]) -> str:
     return sha256(b"\0".join(each.read_bytes() for each in files if each.is_file())).hexdigest()
