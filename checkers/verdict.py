@@ -255,9 +255,9 @@ class Checker:
     This is true if the final reads can only reveal further anomalies.
     """
     early_kinds: ClassVar[tuple[str, ...]] = ()
-    """The kinds of anomaly that are final in a prefix of a history, if not all of its kinds are.
+    """The kinds of anomaly that are final in a prefix of a history, if the checker does not prove all of them early.
 
-    Only a run without windows looks for them early.
+    Only a run without windows looks for them early. So they may rest on the settled reads after a round.
     """
     spans_keys: ClassVar[bool] = False
     """Whether it also judges the order in which a client uses different keys."""
@@ -303,6 +303,11 @@ class Checker:
     def proves_early(cls) -> bool:
         """Whether no later operation can refute an anomaly, so that `--fail-fast` may end a run at it."""
         return cls.keeps_anomalies or not cls.needs_final_reads
+
+    @classmethod
+    def is_final(cls, history: History, anomaly: Anomaly) -> bool:
+        """Whether a run may stop at this anomaly, if its kind allows that. Override this if later events may excuse some."""
+        return True
 
     @classmethod
     def list_obligations(cls, header: Header) -> list[str]:

@@ -267,6 +267,11 @@ class History:
         """Maps each phase to the index of the event that began it."""
         return {str(e.value): e.index for e in self.harness_events if e.f == "phase" and e.type == "info"}
 
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the run ended during its rounds, without the last heal and the final reads."""
+        return "safety" in self.phases and "heal" not in self.phases
+
     @cached_property
     def columns(self) -> Columns:
         """The clients' operations as arrays. Raises history.columns.NoColumns if a value does not fit into an array."""

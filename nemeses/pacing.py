@@ -62,14 +62,24 @@ def match_schedule(schedule: Schedule, history: History) -> Matched | None:
 
     Returns None if the history does not belong to this schedule.
     """
-    threads = schedule.threads()
-    found: dict[int, list[Operation]] = {thread: [] for thread in threads}
-    for o in select_scheduled_operations(history):
-        thread = o.process % schedule.concurrency if isinstance(o.process, int) else NEMESIS_THREAD
-        found[thread].append(o)
+    threads, found = schedule.threads(), _list_played(schedule, history)
     if any(len(queue) != len(found[thread]) for thread, queue in threads.items()):
         return None
     return {thread: list(zip(queue, found[thread], strict=True)) for thread, queue in threads.items()}
+
+
+def list_unplayed(schedule: Schedule, history: History) -> list[Event]:
+    """Returns the events that a run of the schedule has not begun."""
+    found = _list_played(schedule, history)
+    return [event for thread, queue in schedule.threads().items() for event in queue[len(found[thread]) :]]
+
+
+def _list_played(schedule: Schedule, history: History) -> dict[int, list[Operation]]:
+    found: dict[int, list[Operation]] = {each: [] for each in range(NEMESIS_THREAD, schedule.concurrency)}
+    for o in select_scheduled_operations(history):
+        thread = o.process % schedule.concurrency if isinstance(o.process, int) else NEMESIS_THREAD
+        found[thread].append(o)
+    return found
 
 
 def reconnect_events(part: Schedule, whole: Schedule) -> Schedule:

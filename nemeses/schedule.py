@@ -147,7 +147,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     longer run. With these, the nodes draw the same random numbers as in that run.
     """
     fails_fast: bool = False
-    """Whether a run in lockstep stops at `end` if it has failed by then, as with `--fail-fast`."""
+    """Whether a run stops at `end` if it has failed by then, as with `--fail-fast`."""
     pins: Pins | None = None
     value_bytes_max: Annotated[int, msgspec.Meta(ge=0, le=2**24)] | None = None
     """The limit for large values in the original run. It decides which text stands for each number."""
@@ -207,9 +207,8 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             ]
         except msgspec.ValidationError as problem:
             raise Malformed(f"the history contains a fault that cannot be repeated ({problem})") from None
-        is_exact = any(
-            each.lookahead for each in faults
-        )  # then the faults of a stopped run last until its end
+        is_exact = header.simulated or any(each.lookahead for each in faults)
+        last_ns = history.last_ns if history.is_stopped else 0  # the faults of a stopped run last until then
         return cls(
             name=header.name,
             world=header.world,
@@ -221,9 +220,9 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             config=header.config,
             ops=tuple(ops),
             faults=tuple(faults),
-            end=history.event(healed).time if healed != NEVER else history.last_ns if is_exact else 0,
+            end=history.event(healed).time if healed != NEVER else last_ns,
             leader_questions=tuple(o.invoke.time for o in history.select_observations(LEADER_QUESTION)),
-            fails_fast=is_exact and healed == NEVER,
+            fails_fast=is_exact and history.is_stopped,
             value_bytes_max=read_value_limit(history),
             trial_problem=next((str(op.value) for op in history.select_observations(SHORT_VALUES)), ""),
             trial_saw_damage=bool(describe_damaged_value(history)),

@@ -54,7 +54,7 @@ class Invariants(Checker):
     subject = "replicas"
     guarantee = Any
     only_if_guaranteed = True
-    rank = tuple(MESSAGES)
+    rank = early_kinds = tuple(MESSAGES)
 
     @classmethod
     def notices(cls, history: History) -> bool:

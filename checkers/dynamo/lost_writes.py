@@ -1,7 +1,8 @@
 """Checks that no acknowledged write is lost.
 
-At the end, the value of each acknowledged write must still be there, unless it was replaced or deleted. The accounts of
-the keys say which writes are lost (checkers/figures/). This checker explains the losses that the guarantee forbids.
+After each round and at the end, the value of each acknowledged write must still be there, unless it was replaced or
+deleted. The accounts of the keys say which writes are lost (checkers/figures/). This checker explains the losses that the
+guarantee forbids.
 
 What may replace a write depends on the store. If it keeps siblings, only a write that names it in its context may
 (checkers/registers/version_graph.py). In a plain register, every write may, unless it is certainly older (overwrites.py).
@@ -80,6 +81,7 @@ class LostWrites(Checker):
         Kind("clobbered-in-order", "Lost write", Category.LOSS),
         Kind("siblings", "Several values"),
     )
+    early_kinds = tuple(each.name for each in rank)
 
     def check(self, history: History) -> Verdict:
         if history.once(is_plain):
@@ -145,6 +147,10 @@ def _get_last_value(view: View) -> Any:
     return next(iter(view.replies[0].ids), None)
 
 
+def _name_state(*, is_early: bool) -> str:
+    return "state after a round" if is_early else "final state"
+
+
 def _explain_overwritten(register: Overwrites, kind: str, lost: list[Operation], view: View) -> Anomaly:
     """Describes the first lost write of a plain register."""
     write, final, left = lost[0], view.replies[0].op, _get_last_value(view)
@@ -159,7 +165,7 @@ def _explain_overwritten(register: Overwrites, kind: str, lost: list[Operation],
     )
     reads = "the final reads" if final.invoke.meta.get("final") else "the reads after its round"
     state = f"{reads}{where} {fate}"
-    shows: list[Step] = [(final, f"final state: {value_text(left)}")]
+    shows: list[Step] = [(final, f"{_name_state(is_early=view.is_early)}: {value_text(left)}")]
     if final.f == "replica":
         state = f"the final reads show it, but none of the replicas {nodes} stores it"
         shows = [(each.op, f"stores {ids(each.ids)}") for each in view.replies]
@@ -167,7 +173,7 @@ def _explain_overwritten(register: Overwrites, kind: str, lost: list[Operation],
     steps: list[Step] = [
         (write, "acknowledged, so it must stay until a newer write replaces it"),
         *shows,
-        *(register.prove_outdated(left, NEVER, write) or ()),
+        *(register.prove_outdated(left, view.end, write) or ()),
     ]
     saw = [read for read in register.reads if register.only_source(read) is write]
     context: list[Step] = [
@@ -185,7 +191,15 @@ def lacks_writes(history: History) -> Callable[[Any, Sequence[Any]], bool]:
             key in registers and any(registers[key].find_lost_writes([*ids] or [None], NEVER))
         )
     graphs = version_graphs(history)
-    return lambda key, ids: key in graphs and bool(graphs[key].list_missing(ids))
+
+    def lacks_write(key: Any, ids: Sequence[Any]) -> bool:
+        if (graph := graphs.get(key)) is None:
+            return False
+        # Only a replaced value without its successor shows that a delete is missing.
+        old = [id for id in ids if id in graph.replacing_writes]
+        return bool(graph.list_missing(ids)) or len(graph.descent.find_replaced(old, ids)) < len(old)
+
+    return lacks_write
 
 
 def _list_accounts(history: History) -> Iterable[Account]:
@@ -268,7 +282,7 @@ def _explain_loss(history: History, account: Account, kind: str, id: Any, other:
     put = graph.puts[id]
     steps: list[Step] = [(put, "acknowledged, so it must stay until a newer value replaces it")]
     steps += [
-        (o, f"final state: neither {id} nor a newer value that replaced it")
+        (o, f"{_name_state(is_early=account.is_early)}: neither {id} nor a newer value that replaced it")
         for o in account.list_last_operations()
     ]
     saw, gone = _find_disappearance(graph, id)
@@ -281,7 +295,7 @@ def _explain_loss(history: History, account: Account, kind: str, id: Any, other:
                 role = f"is back, although {id} had replaced it"
                 fate = f"the older value {left}, which it had replaced, is back"
             case "clobbered":
-                role = f"concurrent with {id}, and still there at the end"
+                role = f"concurrent with {id}, and still there{'' if account.is_early else ' at the end'}"
                 fate = "it is gone: only concurrent values are left, and it should be their sibling"
                 if gone and (rival := _find_overwriter(history, graph, put, gone)):
                     value = rival.invoke.value
@@ -297,7 +311,7 @@ def _explain_loss(history: History, account: Account, kind: str, id: Any, other:
                 fate = f"the older value {left} is left in its place"
         shows = next(view.op for view in account.views if left in view.ids)
         steps += [(other, role), (shows, f"shows {left}")]
-    if holders := account.list_holders(id):
+    if not account.is_early and (holders := account.list_holders(id)):
         fate = f"no read returns it in the end, although it is stored on {', '.join(holders)}"
     message = f"Lost write: `put {id}` to {put.key} (event {put.index}) was acknowledged, but {fate}"
     return anomaly(kind, graph.key, message, steps, context=context)

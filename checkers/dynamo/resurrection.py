@@ -1,13 +1,13 @@
 """Checks that no read after recovery shows a value that was replaced or deleted.
 
-Judges the final reads. If the system guarantees that all replicas agree after these reads, also judges the data that each
-node holds afterwards.
+Judges the settled reads after each round, and the final reads. If the system guarantees that all replicas agree after the
+final reads, also judges the data that each node holds afterwards.
 
-Earlier reads may show old values. Those that a truncated vector clock explains are counted but not reported. A
+Other reads may show old values. Those that a truncated vector clock explains are counted but not reported. A
 replica that never got the newer value is left to the checker `convergence`, if that makes the run invalid.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -16,7 +16,7 @@ from sunder.checkers.dynamo.convergence import Convergence
 from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.kinds import Kind
 from sunder.checkers.registers.overwrites import order_of
-from sunder.checkers.registers.version_graph import Graph
+from sunder.checkers.registers.version_graph import Graph, version_graphs
 from sunder.checkers.scope import Scope
 from sunder.checkers.verdict import Anomaly, Checker, Step, Verdict, anomaly, conclude, is_guaranteed
 from sunder.history.history import History, Operation, get_guarantee_options
@@ -38,9 +38,14 @@ class Resurrection(Checker):
     guarantee = bool
     also_reads = ("lost_writes", "convergence")
     judges_windows = True
+    early_kinds = ("resurrected",)
     key_holds = "values"
     first_anomaly = "by-write"
     rank = (Kind("resurrected", "Old value is back"),)
+
+    @classmethod
+    def is_final(cls, history: History, anomaly: Anomaly) -> bool:
+        return has_whole_clock(history, anomaly.key)
 
     def check(self, history: History) -> Verdict:
         mode = history.once(order_of)
@@ -60,14 +65,21 @@ class Resurrection(Checker):
             counts.truncated_anomalies += len(views) - len(wrong)
             if wrong and account.has_pending_hint:
                 undecided.append(f"key {graph.key} shows an old value, but a hint for it was pending")
-            else:
-                found += (_explain(graph, view, id, covered[id]) for id, view in wrong.items())
+                wrong = {}
+            for id, read in _find_after_rounds(account, covered):
+                wrong.setdefault(id, read)
+            found += (_explain(graph, view, id, covered[id]) for id, view in wrong.items())
         if counts.final_reads == 0:
             undecided = ["no final read succeeded, so the state after recovery is unknown"]
         elif counts.covered == 0:
             undecided.append("no acknowledged write replaced anything")
         scope = Scope.of_answers(history, "put", "delete").counting(counts.covered, "replaced values")
         return conclude(history, self, found, undecided, counts=counts, scope=scope)
+
+
+def has_whole_clock(history: History, key: Any) -> bool:
+    """Whether the vector clock of a key has lost no entries. If it has, later answers may still excuse an old value."""
+    return not version_graphs(history)[key].truncated
 
 
 def _after(history: History) -> Stage:
@@ -117,6 +129,15 @@ def _find_old_values(
     return found
 
 
+def _find_after_rounds(account: Account, covered: dict[Any, Operation]) -> Iterator[tuple[Any, Operation]]:
+    """Yields the replaced values that all settled reads of a round show, each with the first of these reads."""
+    for view in account.settled:
+        read = view.replies[0].op
+        for id in view.list_common_ids():
+            if id in covered and covered[id].end < view.until and not account.truncation.explains(id, read):
+                yield id, read
+
+
 def _breaks_convergence(history: History) -> bool:
     """Whether the checker `convergence` makes the run invalid. In a run with windows, it judges only the last ones."""
     header = history.header
@@ -142,8 +163,9 @@ def old_value(
         (write, f"acknowledged; it {did} {id}"),
         (op, f"began after the {write.f} had ended, and still shows {id}"),
     ]
+    when = "after a round has settled" if op.invoke.meta.get("settled") else "after recovery"
     message = (
-        f"{label}: {graph.key} shows {id} after recovery (event {op.index}), "
+        f"{label}: {graph.key} shows {id} {when} (event {op.index}), "
         f"although an acknowledged {write.f} (event {write.index}) had {did} it"
     )
     return anomaly(kind, graph.key, message, steps + more)

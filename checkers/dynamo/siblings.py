@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.dynamo.resurrection import old_value
+from sunder.checkers.dynamo.resurrection import has_whole_clock, old_value
 from sunder.checkers.figures.account import Account, accounts_of
 from sunder.checkers.figures.counts import SiblingCounts
 from sunder.checkers.guarantees import SiblingGuarantee, guarantee_of
@@ -64,6 +64,10 @@ class Siblings(Checker):
         Kind("too-many", "Too many siblings"),
     )
 
+    @classmethod
+    def is_final(cls, history: History, anomaly: Anomaly) -> bool:
+        return has_whole_clock(history, anomaly.key)
+
     def check(self, history: History) -> Verdict:
         guarantee = guarantee_of(history, self.name, SiblingGuarantee)
         accounts, found = accounts_of(history).values(), Findings(self)
@@ -115,7 +119,7 @@ def _explain_account(account: Account, siblings_max: int | None, found: Findings
     for reply, write, ancestor in audit.false_pairs:
         witness = reply.op.index, graph.puts[write].index, graph.puts[ancestor].index
         found.add("false-concurrency", witness, _explain_false_siblings, graph, reply, write, ancestor)
-    found.include(_explain_unresolved(graph, id, write) for id, write in audit.left.items())
+    found.include(_explain_unresolved(graph, id, *each) for id, each in audit.left.items())
     if siblings_max and (crowded := [each for each in audit.several if len(each.ids) > siblings_max]):
         found.include([_explain_too_many(graph, crowded[0], siblings_max)])
 
@@ -141,15 +145,14 @@ def _explain_false_siblings(graph: Graph, reply: Reply, write: Any, ancestor: An
     return anomaly("false-concurrency", graph.key, message, steps)
 
 
-def _explain_unresolved(graph: Graph, id: Any, write: Operation) -> Anomaly:
-    """Describes a value that the last read shows although the acknowledged `write` had already replaced it."""
-    final = graph.finals[-1]
+def _explain_unresolved(graph: Graph, id: Any, reply: Reply, write: Operation) -> Anomaly:
+    """Describes a value that a read shows although the acknowledged `write` had already replaced it."""
     others: list[Step] = [
         (graph.puts[each], f"wrote another sibling of {id}")
-        for each in final.ids
+        for each in reply.ids
         if each != id and each in graph.puts
     ]
-    return old_value("unresolved", "Unresolved sibling", graph, final.op, id, write, others[:1])
+    return old_value("unresolved", "Unresolved sibling", graph, reply.op, id, write, others[:1])
 
 
 def _explain_too_many(graph: Graph, reply: Reply, siblings_max: int) -> Anomaly:

@@ -5,15 +5,20 @@ Each key has one account: on its graph of versions (account.py), on the order of
 what the account says. `measure` (measure.py) adds the accounts up to `Figures` (counts.py). Campaigns add these up, and
 all other code only prints them.
 
+Settled reads
+    After a round, sunder marks its reads of a key as settled once the nodes agree on it, and no write of it can still be
+    on its way (harness/core/rounds/settle.py). These reads are final for all that came before them: what each of them
+    lacks is lost, and a replaced value that each of them shows is old. No later event changes that, so a run may stop
+    at the end of this round. They prove nothing in favour of the database, because later rounds may still lose a write.
+
 Writes
-    Each acknowledged write has exactly one `Fate`. It is lost if the last view of its key shows neither its value, nor
+    Each acknowledged write has exactly one `Fate`. It is lost if a view of its key shows neither its value, nor
     a write, a delete or an expiry that explains its absence. A stale answer alone proves no loss.
 
-    A key has two views (ending.py), and a write must be in both. It must be readable: the final reads show it. If a run
-    ended before them, sunder's last read after a round judges the earlier writes, and proves a loss only if it is
-    marked as settled. It must also be stored, if all its copies were observed after the reads. So replicas can prove a
-    loss, but never refute one. A write without a view is not judged. Neither is a missing write that may still exist,
-    for example in a pending hint.
+    A key has several views (ending.py), and a write must be in all that come after it. It must be readable: the final
+    reads show it, and so do the settled reads after each round. It must also be stored, if all its copies were observed
+    after the final reads. So replicas can prove a loss, but never refute one. A write without a view is not judged.
+    Neither is a missing write that may still exist, for example in a pending hint.
 
     With last-write-wins, a write is lost if it began after all surviving writes had ended. In sets and carts, each write
     carries all earlier elements, so the figure counts the added elements instead.
@@ -22,8 +27,8 @@ Writes
     no anomaly, but still a loss in the figure. checkers/obligations.py lets no run be valid beside any other loss.
 
 Siblings
-    A value is unresolved if an answer shows it twice, or beside a value that replaced it, or if the final read still
-    shows it among siblings after an acknowledged write has replaced it. The figure counts each value once.
+    A value is unresolved if an answer shows it twice, or beside a value that replaced it, or if a settled or final
+    read still shows it among siblings after an acknowledged write has replaced it. The figure counts each value once.
 
     A database may report that it has truncated the vector clock of a key. That excuses a replaced value whose entry may
     have been among the oldest of a full clock (checkers/registers/truncation.py). It excuses no earlier answer, and no

@@ -10,7 +10,7 @@ from sunder.checkers.figures.siblings import SiblingAudit
 from sunder.checkers.registers.overwrites import order_of
 from sunder.checkers.registers.truncation import Truncation
 from sunder.checkers.registers.version_graph import Expiry, Graph, Reply, version_graphs
-from sunder.history.history import History, Operation
+from sunder.history.history import NEVER, History, Operation
 from sunder.timeline.clocks import Clocks
 from sunder.timeline.observations import keys_with_hints
 
@@ -37,8 +37,13 @@ class Account:
     @cached_property
     def siblings(self) -> SiblingAudit:
         return SiblingAudit(
-            self._history, self.graph, self.truncation, has_pending_hint=self.has_pending_hint
+            self._history, self.graph, self.truncation, self.settled, has_pending_hint=self.has_pending_hint
         )
+
+    @cached_property
+    def settled(self) -> list[View]:
+        """The settled reads of each round."""
+        return self._ending.list_settled(self.graph.replies)
 
     # The last view
 
@@ -46,12 +51,17 @@ class Account:
     def _view(self) -> View:
         """The first view that proves a loss which nothing allows, or else the last one."""
         graph = self.graph
-        *first, last = self._ending.list_views(graph.key, graph.replies, final_tried=graph.final_tried)
-        for view in first:
+        views = self._ending.list_views(graph.key, graph.replies, final_tried=graph.final_tried)
+        for view in (*views, *self.settled) if self.settled else views[:-1]:
             missing = self._find_missing(view) if view.can_prove_loss else []
             if not all(self._find_cause(graph.puts[id], view) for id in missing):
                 return view
-        return last
+        return views[-1]
+
+    @property
+    def is_early(self) -> bool:
+        """Whether the reads after a round judge the writes, and not the final ones."""
+        return self._view.is_early
 
     @property
     def views(self) -> list[Reply]:
@@ -84,9 +94,9 @@ class Account:
     def _find_remaining(self, view: View) -> set[Any]:
         """Returns the values that are left, and those of the puts that the view came too early to judge."""
         graph, shown = self.graph, {id for each in view.replies for id in each.ids}
-        return (
-            shown | {id for id in graph.begun if graph.puts[id].end > view.until} if view.is_early else shown
-        )
+        if view.is_settled or not view.is_early:
+            return shown
+        return shown | {id for id in graph.begun if graph.puts[id].end > view.until}
 
     @cached_property
     def _expired(self) -> set[Any]:
@@ -95,12 +105,23 @@ class Account:
     def _list_winners(self, view: View) -> list[Operation]:
         """Returns the writes that may have been the last one."""
         graph = self.graph
-        left = (id for id in self._find_remaining(view) | self._expired if id in graph.puts)
-        return sorted([*map(graph.puts.__getitem__, left), *graph.deletes], key=lambda op: op.index)
+        expired = graph.begun.keys() & graph.expiring if view.is_settled else self._expired
+        left = (graph.puts[id] for id in self._find_remaining(view) | expired if id in graph.puts)
+        end = view.end
+        return sorted((op for op in (*left, *graph.deletes) if op.index < end), key=lambda op: op.index)
+
+    def _find_unexplained(self, view: View) -> list[Any]:
+        """Returns the acknowledged puts that are neither left, nor replaced by a value that is, deleted or expired."""
+        graph, remaining = self.graph, self._find_remaining(view)
+        if not view.is_settled:
+            return graph.list_missing(remaining, self._expired)
+        shown, end = graph.shown_by(remaining), view.end
+        gone = (id for id, put in graph.acknowledged.items() if put.end < view.until and id not in shown)
+        return [id for id in gone if graph.removals.get(id, NEVER) > end]
 
     def _find_missing(self, view: View) -> list[Any]:
         graph = self.graph
-        missing = graph.list_missing(self._find_remaining(view), self._expired)
+        missing = self._find_unexplained(view)
         if not missing or self._history.once(order_of) == "causal":
             return missing
         # With last-write-wins, a write may overwrite any other that is not certainly newer.

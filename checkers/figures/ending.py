@@ -1,12 +1,13 @@
-"""What a run has seen after the last heal: the answers, the replicas, the hints, and which nodes answered."""
+"""What a run has seen after its heals: the answers, the replicas, the hints, and which nodes answered."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from sunder.checkers.registers.version_graph import Reply
+from sunder.history.grouping import group_by
 from sunder.history.history import NEVER, History
-from sunder.history.op import READER, is_auditor
+from sunder.history.op import READER, SETTLE, is_auditor
 from sunder.timeline.episodes import is_fault
 from sunder.timeline.observations import (
     STAGES,
@@ -29,7 +30,7 @@ class View(NamedTuple):
     until: int = NEVER
     """It judges the writes that ended before this event."""
     is_settled: bool = False
-    """Whether it is a read after a round that proves a loss, although it cannot prove that there is none."""
+    """Whether it has the settled reads of a round. They prove a loss, although they cannot prove that there is none."""
 
     @property
     def can_prove_loss(self) -> bool:
@@ -37,8 +38,18 @@ class View(NamedTuple):
 
     @property
     def is_early(self) -> bool:
-        """Whether it stands in for the final reads of a run that ended before them."""
+        """Whether it comes before the final reads."""
         return self.until != NEVER
+
+    @property
+    def end(self) -> int:
+        """The operations that began after this event do not change what it proves."""
+        return max(each.end for each in self.replies) if self.is_settled else NEVER
+
+    def list_common_ids(self) -> list[Any]:
+        """Returns the values that each of its operations shows."""
+        first, *others = self.replies
+        return [id for id in first.ids if all(id in each.ids for each in others)]
 
 
 class Ending:
@@ -54,6 +65,9 @@ class Ending:
         self._pending_earlier = history.once(keys_with_hints)
         self._unseen = silent_hint_holders(history)
         self._steps = [op.index for op in history.nemesis]
+        unfinished = (op.index for op in history.nemesis if op.f == SETTLE and op.complete is None)
+        self._settling = next(unfinished, NEVER)
+        """The beginning of a round's checks, if the history ends before they do."""
         header = history.header
         self._stores: set[str] = set() if header.has_quorums else _find_final_nodes(history)
         has_faults = bool(header.families) or any(map(is_fault, history.nemesis))
@@ -84,22 +98,28 @@ class Ending:
         )
         return [readable, View(held if is_complete else [*finals, *held], doubt)]
 
+    def list_settled(self, replies: Sequence[Reply]) -> list[View]:
+        """Returns a view of a key for each round that has ended with settled reads of it, in order."""
+        reads = (each for each in replies if each.op.f == "get" and each.op.invoke.meta.get("settled"))
+        rounds = group_by(
+            (each for each in reads if each.op.index < self._settling),
+            lambda each: bisect_left(self._steps, each.op.index),
+        )
+        return [View(own, NO_VIEW, own[0].op.index, is_settled=True) for own in rounds.values()]
+
     def _find_audit(self, replies: Sequence[Reply]) -> View | None:
-        """Returns sunder's last read of a key after a round, with all later answers."""
-        reads = (each.op for each in replies if each.op.f == "get")
-        own = [op for op in reads if is_auditor(op.process) or op.invoke.meta.get("settled")]
-        if not own:
+        """Returns sunder's last reads of a key after a round. Unless they are settled, all later answers count too."""
+        reads = (each.op for each in reversed(replies) if each.op.f == "get")
+        read = next((op for op in reads if is_auditor(op.process) or op.invoke.meta.get("settled")), None)
+        if read is None:
             return None
-        at = bisect_left(self._steps, own[-1].index)
-        began = self._steps[at - 1] if at else -1
-        settled = next((op for op in own if op.index > began and op.invoke.meta.get("settled")), None)
-        read = settled or own[-1]
+        for view in self.list_settled(replies)[-1:]:
+            if view.replies[-1].op is read:
+                return view
         later = sorted(
             (each for each in replies if each.end > read.index), key=lambda each: each.op is not read
         )
-        return View(
-            later, self._find_doubt(read.key, ()) or NO_VIEW, read.index, is_settled=settled is not None
-        )
+        return View(later, self._find_doubt(read.key, ()) or NO_VIEW, read.index)
 
     def list_holdings(self, key: Any) -> list[Reply]:
         """Returns what each node held of a key, in each stage."""

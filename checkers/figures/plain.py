@@ -15,7 +15,7 @@ from sunder.checkers.registers.overwrites import (
     registers_of,
 )
 from sunder.checkers.registers.version_graph import Reply
-from sunder.history.history import NEVER, History, Operation
+from sunder.history.history import History, Operation
 from sunder.timeline.clocks import Clocks
 from sunder.timeline.operations import get_written_value
 
@@ -27,13 +27,11 @@ class PlainAccount:
         self._history, self.register = history, register
         answers = [Reply(op, (get_found_value(op),)) for op in register.reads]
         self.has_final_read = any(read.type == "ok" for read in register.finals)
-        readable, *others = history.once(Ending).list_views(
-            register.key, answers, final_tried=bool(register.finals)
-        )
+        ending = history.once(Ending)
+        readable, *others = ending.list_views(register.key, answers, final_tried=bool(register.finals))
         stored = [each for each in others if self.has_final_read and each.replies[0].op.f == "replica"]
-        proofs = (
-            each for each in (readable, *stored) if each.can_prove_loss and self._find_wrongly_missing(each)
-        )
+        views = readable, *stored, *ending.list_settled(answers)
+        proofs = (each for each in views if each.can_prove_loss and self._find_wrongly_missing(each))
         self.view = next(proofs, readable)
         """The first view that proves a loss which nothing allows, or else what clients can read."""
         self.missing = self._find_missing(self.view)
@@ -45,7 +43,7 @@ class PlainAccount:
         """Says why the history proves neither that the guarantee is broken, nor that it holds."""
 
     def _find_missing(self, view: View) -> list[Operation]:
-        lost = self.register.in_real_time().find_lost_writes(_list_left(view), NEVER)
+        lost = self.register.in_real_time().find_lost_writes(_list_left(view), view.end)
         return [op for op in lost if op.end < view.until]
 
     def _find_wrongly_missing(self, view: View) -> list[Operation]:
@@ -59,16 +57,17 @@ class PlainAccount:
         order, register, left = self._history.once(order_of), self.register, _list_left(view)
         if order == UNORDERED:
             return "the database guarantees only that its replicas converge"
-        if order == IN_SESSIONS and any(register.prove_outdated(each, NEVER, write) is None for each in left):
+        proofs = (register.prove_outdated(each, view.end, write) for each in left)
+        if order == IN_SESSIONS and None in proofs:
             return "the guarantee lets a write lose against an older one that its client had not seen"
-        winners = (each for value in left for each in register.sources(value, NEVER) if each)
+        winners = (each for value in left for each in register.sources(value, view.end) if each)
         return self._history.once(Clocks).explain_loss(write, winners) if order == BY_TIMESTAMPS else ""
 
     def list_fates(self) -> Iterator[tuple[Operation, Fate]]:
         """Yields each acknowledged write with its fate."""
         view, left = self.view, _list_left(self.view)
         missing = {write.index for write in self.missing}
-        sources = (next(self.register.sources(value, NEVER), None) for value in left)
+        sources = (next(self.register.sources(value, view.end), None) for value in left)
         kept = {write.index for write in sources if write is not None}
         for write in self.register.acknowledged:
             if not left or write.end > view.until:

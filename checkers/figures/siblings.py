@@ -6,6 +6,7 @@ from functools import cached_property
 from typing import Any, NamedTuple
 
 from sunder.checkers.figures.counts import SiblingCounts
+from sunder.checkers.figures.ending import View
 from sunder.checkers.health.restore import Restored, restores
 from sunder.checkers.registers.truncation import Truncation
 from sunder.checkers.registers.version_graph import Graph, Reply
@@ -20,18 +21,31 @@ class FalsePair(NamedTuple):
     ancestor: Any
 
 
+class OldSibling(NamedTuple):
+    """A read of replicas that agree, and the acknowledged write that had replaced one of its values before."""
+
+    reply: Reply
+    write: Operation
+
+
 class SiblingAudit:
     """Examines each reply of one key on its own, because a coordinator may answer before a newer write has arrived."""
 
     def __init__(
-        self, history: History, graph: Graph, truncation: Truncation, *, has_pending_hint: bool
+        self,
+        history: History,
+        graph: Graph,
+        truncation: Truncation,
+        settled: Sequence[View],
+        *,
+        has_pending_hint: bool,
     ) -> None:
         self._graph, self._truncation = graph, truncation
         self.several = [reply for reply in graph.replies if len(reply.ids) > 1]
         """The replies with siblings."""
         self.false_pairs: list[FalsePair] = []
-        self.left: dict[Any, Operation] = {}
-        """The siblings in the last final read that an acknowledged write had replaced, each with that write."""
+        self.left: dict[Any, OldSibling] = {}
+        """The replaced siblings in the last final read, and in the settled reads of a round."""
         self.is_waiting = False
         """Whether the last final read shows such a sibling, but a pending hint may still resolve it."""
         self._excused = set[Any]()
@@ -41,7 +55,11 @@ class SiblingAudit:
         agreed = history.header.has_quorums or len({frozenset(read.ids) for read in graph.finals}) == 1
         self._ends_with_siblings = agreed and bool(graph.finals) and len(graph.finals[-1].ids) > 1
         if self._ends_with_siblings:
-            self._find_left(graph.finals[-1], has_pending_hint=has_pending_hint)
+            left = self._find_left(graph.finals[-1], graph.finals[-1].ids)
+            self.left, self.is_waiting = ({}, bool(left)) if has_pending_hint else (left, False)
+        for view in settled:
+            if len(common := view.list_common_ids()) > 1:
+                self.left = self._find_left(view.replies[0], common) | self.left
 
     def _find_false_pairs(self, restored: Sequence[Restored]) -> None:
         graph = self._graph
@@ -61,18 +79,14 @@ class SiblingAudit:
                         known.add(pair)
                         self.false_pairs.append(FalsePair(reply, *pair))
 
-    def _find_left(self, final: Reply, *, has_pending_hint: bool) -> None:
+    def _find_left(self, reply: Reply, ids: Sequence[Any]) -> dict[Any, OldSibling]:
         """Leaves out the values whose successor is in the read too, because these are false pairs."""
         graph = self._graph
-        known = [id for id in dict.fromkeys(final.ids) if id in graph.puts]
-        paired = {*graph.descent.find_replaced(known, known)}
+        known = [id for id in dict.fromkeys(ids) if id in graph.puts]
+        paired = {*graph.descent.find_replaced(known, reply.ids)}
         writes = ((id, graph.replacing_writes.get(id)) for id in known if id not in paired)
-        left = {id: write for id, write in writes if write is not None and write.end < final.op.index}
-        left = {id: left[id] for id in self._drop_excused(final, [*left])}
-        if has_pending_hint:
-            self.is_waiting = bool(left)
-        else:
-            self.left = left
+        left = {id: write for id, write in writes if write is not None and write.end < reply.op.index}
+        return {id: OldSibling(reply, left[id]) for id in self._drop_excused(reply, [*left])}
 
     def _drop_excused(self, reply: Reply, replaced: Sequence[Any]) -> list[Any]:
         """Returns the replaced values of a reply that no truncation explains, and counts the others."""

@@ -20,7 +20,7 @@ from sunder.harness.config.objects import make_test
 from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings, list_families
-from sunder.harness.core.spec.live_judging import is_long
+from sunder.harness.core.spec.live_judging import is_judged_live, is_long
 from sunder.harness.reproduce.determinism import SAME
 from sunder.machine.draws import Draws
 
@@ -271,16 +271,13 @@ class Planner:
         return replace(s, failpoints=tuple(order[:FAILPOINTS_MAX]))
 
     def _end_at_first_proof(self, s: Settings) -> Settings:
-        """Returns the settings with `fail_fast`, if the job should end at its first proved failure.
+        """Returns the settings with `fail_fast`, so that the job ends at its first proved failure.
 
-        Ending at a known symptom could hide other bugs. So a job goes on after known symptoms.
-
-        Some jobs never end early. In the simulator, the rest of a job costs little. In real time, `fail_fast` would
-        leave the containers running. A long run must be judged in windows.
+        Ending at a known symptom could hide other bugs, so a job goes on after those. A long job is judged in windows,
+        which cannot do that. It ends early only while no symptom is known.
         """
-        world = find_world(s.world)
-        if not s.dense or world.simulated or not world.deterministic or is_long(make_test(s)):
-            return s
         decided = (name for note in self.plan.notes.values() if note.is_decision for name in note.symptoms)
-        known = sorted({*self._symptoms[s.system], *decided})
+        known, test = sorted({*self._symptoms[s.system], *decided}), make_test(s)
+        if is_long(test) and (known or not is_judged_live(test)):
+            return s
         return replace(s, fail_fast=True, go_on_after=tuple(known))

@@ -1,5 +1,6 @@
 """Builds the test that the core runs. Text becomes a test here, once."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -46,7 +47,8 @@ def run_settings(
     folder: Path | None = None,
     lean: bool = False,
     reached: frozenset[str] | None = None,
+    stops_at: Sequence[str] = (),
 ) -> Result:
-    """Builds a test and runs it."""
+    """Builds a test and runs it. It is one of many runs, so its nodes do not stay after a failure."""
     test = build_test(settings, schedule, lean=lean)
-    return execution.run(test if reached is None else replace(test, reached=reached), folder=folder)
+    return execution.run(replace(test, reached=reached, stops_at=stops_at, keeps_nodes=False), folder=folder)

@@ -227,9 +227,9 @@ class Assembly(ABC):
         session, test, followers = self.session, self.test, list[Participant]()
         if self.inspector.reads_replicas and has_unique_puts(test.workload):
             followers.append(self.looks)
-        if session.judge and test.schedule is not None:
+        if session.judge and test.schedule is not None and test.schedule.fails_fast:
             followers.append(FailFastAtEnd(session, self.alarms))
-        elif session.judge and test.fail_fast:
+        if session.judge:
             followers.append(
                 FailFastOnPrefix(session, self.alarms, self.polling, self.nemesis.plan, self.keys)
             )

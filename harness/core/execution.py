@@ -90,7 +90,7 @@ def run(
             return _replace_history(trial, folder)
         test = _with_value_limit(test, trial)
     with ExitStack() as stack:
-        if folder is None and has_judge(test):  # the judge reads the history from a file
+        if folder is None and has_judge(test) and not _is_judged_in_memory(test):
             folder = stack.enter_context(scratch.folder("run"))
         live = stack.enter_context(start_judge(test, folder))
         recorded = _record_in_world(test, folder, progress, live)
@@ -188,17 +188,27 @@ def _watch_rounds() -> Callable[[Progress], None]:
     return show
 
 
+def _is_judged_in_memory(test: Test) -> bool:
+    """Whether the judge needs no file, because it works in the process that records the run."""
+    return test.world.simulated and not is_judged_live(test)
+
+
 @contextmanager
 def start_judge(test: Test, folder: Path | None) -> Generator[JudgeProcess | PrefixJudge | None]:
     """Starts the judge of a run that is judged while it lasts, or yields None.
 
     If the judge works in windows, Ctrl-C raises Stopped, which carries the verdict so far.
     """
+    whole = None
+    if has_judge(test) and not is_judged_live(test):
+        wanted = test.stops_at if test.stops_at or test.schedule else None
+        whole = PrefixJudge(test.go_on_after, wanted, test.world.pacing.judging_growth)
     if folder is None or not has_judge(test):
-        yield None
+        yield whole if _is_judged_in_memory(test) else None
         return
     path, is_simulated = folder / run_files.HISTORY, test.world.deterministic
-    whole = None if is_judged_live(test) else PrefixJudge(path, () if test.schedule else test.go_on_after)
+    if whole:
+        whole.read_text = partial(read_text, path)
     if whole and is_simulated:  # simulated time stands still while it works, so it disturbs no client
         yield whole
         return
@@ -223,7 +233,10 @@ def record(
     with open_private_folder(folder) if folder and is_private else nullcontext(folder) as for_world:
         cluster = RunningCluster.open(replace(test), for_world)
         kind = choose_kind(test, has_judge=live is not None)
-        return record_work(kind(cluster, folder, progress, judge=live, mask=masking.mask_history))
+        assembly = kind(cluster, folder, progress, judge=live, mask=masking.mask_history)
+        if isinstance(live, PrefixJudge):
+            live.read_text = assembly.session.journal.bytes
+        return record_work(assembly)
 
 
 def _record_in_world(

@@ -14,9 +14,9 @@ DISK_FULL = "The disk is full, so the rest of the run could not be judged. Free 
 Question = Literal["anomaly", "any anomaly", "nodes", "unsettled", "latest"]
 """The questions that a run can ask its judge.
 
-`anomaly` judges the clients' answers so far. `any anomaly` also counts a stale read that may later turn out to be a
-lost write. `nodes` judges the exits and alarms. `unsettled` and `latest` ask for the field of `Findings` with that
-name.
+`anomaly` judges the clients' answers so far, and `nodes` the exits and alarms. `any anomaly` judges both, and also counts
+what would not stop a run, such as a stale read that may later turn out to be a lost write. `unsettled` and `latest` ask
+for the field of `Findings` with that name.
 """
 
 

@@ -1,65 +1,149 @@
-"""Looks for the first failure of a short run, by judging its whole history so far. The run's verdict does not use this."""
+"""Looks for the first failure of a short run, by judging its history so far. The run's verdict does not use this."""
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import cached_property
 
 from msgspec.structs import replace
 
 from sunder.checkers.health.failover import NO_FAILOVER
 from sunder.checkers.health.faults import Faults
 from sunder.checkers.kinds import Category
-from sunder.checkers.obligations import checker_of
+from sunder.checkers.obligations import checker_of, waiver_of
 from sunder.checkers.registry import CHECKERS
-from sunder.checkers.running import check_all
-from sunder.checkers.verdict import Checker, Verdict
+from sunder.checkers.running import check_all, run_checker
+from sunder.checkers.verdict import Checker, Valid, Verdict
 from sunder.checkers.witness import damage
 from sunder.harness.judging import verdicts
-from sunder.harness.judging.failure import list_failures
+from sunder.harness.judging.failure import Failure, list_failures
 from sunder.harness.judging.live import Findings, Question
+from sunder.harness.judging.screening import Screening
 from sunder.history.excerpt import Excerpt
+from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History
-from sunder.history.journal import read_journal
-from sunder.history.op import BACKUP, SETTLE
+from sunder.history.journal import decode_events, decode_header
+from sunder.history.op import BACKUP, SETTLE, Header, Op
 from sunder.timeline.steps import evidence, family_of
+
+SUSPICIOUS = Valid.INVALID, Valid.HARNESS_ERROR
+"""The verdicts on a few keys after which the whole history is judged. A checker may crash on such a part."""
 
 
 class PrefixJudge:
-    """A `LiveJudge` for a run without windows. It does not report failures whose fingerprint or symptom is in `ignored`."""
+    """A `LiveJudge` for a run without windows.
+
+    It reports the failures that are not `ignored`, or only the `wanted` ones. Both are fingerprints or symptoms. The
+    question `any anomaly` counts every failure.
+
+    To save CPU, it judges a key again when its events have grown by the factor `growth`, and after each round
+    (screening.py). Checkers that need the whole history wait for the square of that factor.
+    """
 
     events = 0
 
-    def __init__(self, path: Path, ignored: Collection[str]) -> None:
-        self._path, self._ignored = path, ignored
+    def __init__(
+        self, ignored: Collection[str] = (), wanted: Collection[str] | None = None, growth: float = 1
+    ) -> None:
+        self._ignored, self._wanted, self._growth = ignored, wanted, growth
+        self.read_text: Callable[[], bytes] = bytes
+        """Returns the journal so far. Set it before the first question."""
+        self._events: list[Op] = []
+        self._decoded = 0
+        """The length of the text that has the header and these events."""
+        self._screening, self._screened = Screening(growth), 0
+        self._due_events = self._due_ns = 0.0
+        """When the checkers that need the whole history run again."""
+        self._suspects: set[type[Checker]] = set()
+        """The checkers with an anomaly that is not final yet."""
 
     def poll(self) -> str:
         return ""
 
     def ask(self, question: Question) -> Findings:
-        history = read_journal(self._path)
-        counted = dict.fromkeys(map(checker_of, history.header.obligations))
-        checkers = [CHECKERS[name] for name in counted if name in CHECKERS]
-        if question == "nodes":
-            found = _check(
-                history, (each for each in checkers if each.reports(Category.CRASH, Category.ALARM))
-            )
-        elif any(op.complete is None and family_of(op) == BACKUP for op in history.nemesis):
-            return Findings()  # a history that ends during a restore may look wrong
-        else:
-            # Leave out the clients' operations, so that no latency is judged yet. Later operations may still lower the
-            # percentile.
-            observations = Excerpt(history.header, history.harness_events)
-            found = [
-                *_check(history, (each for each in checkers if each.proves_early())),
-                *self._find_early_kinds(history, checkers, question),
-                *_check(observations, (each for each in checkers if each.watches)),
-            ]
+        if self._wanted is not None and not self._wanted and question != "any anomaly":
+            return Findings()
+        self._read_new_events()
+        of_nodes = [each for each in self._checkers if each.reports(Category.CRASH, Category.ALARM)]
+        others = self._choose_due() if question == "anomaly" else self._checkers
+        if not others:
+            return Findings()
+        history = History(self._header, self._events)
+        found = [] if question == "anomaly" else [*_check(history, of_nodes)]
+        if question != "nodes":
+            left = [each for each in others if question == "anomaly" or each not in of_nodes]
+            found += self._judge_answers(history, left, question)
+        if not any(each.valid is Valid.INVALID for each in found):
+            return Findings()
         checks = verdicts.conclude(history, found).checks
         if question != "any anomaly":
-            checks = [damage.keep_decided(history, each) for each in checks]
-        for each in list_failures(history.header.system, [each for each in checks if each is not None]):
-            if not each.is_named(self._ignored):
-                return Findings(each.fingerprint)
-        return Findings()
+            checks = [each for verdict in checks if (each := self._keep_final(history, verdict))]
+        failures = list_failures(self._header.system, checks)
+        counted = (each for each in failures if question == "any anomaly" or self._counts(each))
+        return Findings(next((each.fingerprint for each in counted), ""))
+
+    def _counts(self, failure: Failure) -> bool:
+        return not failure.is_named(self._ignored) if self._wanted is None else failure.is_named(self._wanted)
+
+    @cached_property
+    def _header(self) -> Header:
+        return decode_header(self.read_text().partition(b"\n")[0])
+
+    @cached_property
+    def _checkers(self) -> list[type[Checker]]:
+        """Those that count, and that can prove anything before the end."""
+        header = self._header
+        names = (checker_of(name) for name in header.obligations if waiver_of(name, header.waived) is None)
+        counted = (CHECKERS[name] for name in dict.fromkeys(names) if name in CHECKERS)
+        return [each for each in counted if can_judge_early(each, "") or each.early_kinds or each.watches]
+
+    def _read_new_events(self) -> None:
+        text = self.read_text()
+        begin, self._decoded = self._decoded or text.index(b"\n") + 1, text.rindex(b"\n") + 1
+        if new := text[begin : self._decoded]:
+            self._events += decode_events(new, len(self._events))
+
+    def _choose_due(self) -> list[type[Checker]]:
+        """Returns the checkers that must judge the whole history now."""
+        new, self._screened = self._events[self._screened :], len(self._events)
+        part = Excerpt(self._header, self._screening.select_due(new))
+        count, now_ns = len(self._events), self._events[-1].time if self._events else 0
+        if has_grown := count > self._due_events or now_ns > self._due_ns:
+            self._due_events, self._due_ns = self._growth**2 * count, self._growth**2 * now_ns + SECOND
+        observed = {each.f for each in new}
+
+        def is_due(checker: type[Checker]) -> bool:
+            if checker.watches in observed or (has_grown and checker in self._suspects):
+                return True
+            if not _judges_single_keys(checker):
+                return has_grown
+            return bool(part.events) and run_checker(checker.name, part).valid in SUSPICIOUS
+
+        return [*filter(is_due, self._checkers)]
+
+    def _judge_answers(
+        self, history: History, checkers: Sequence[type[Checker]], question: Question
+    ) -> list[Verdict]:
+        if any(op.complete is None and family_of(op) == BACKUP for op in history.nemesis):
+            self._suspects.update(checkers)
+            return []  # a history that ends during a restore may look wrong
+        # Leave out the clients' operations, so that no latency is judged yet. Later operations may still lower the
+        # percentile.
+        observations = Excerpt(history.header, history.harness_events)
+        return [
+            *_check(history, (each for each in checkers if each.proves_early())),
+            *self._find_early_kinds(history, checkers, question),
+            *_check(observations, (each for each in checkers if each.watches)),
+        ]
+
+    def _keep_final(self, history: History, verdict: Verdict) -> Verdict | None:
+        """Removes the anomalies that later events may excuse, or give another kind. Returns None if that leaves none."""
+        if not verdict.anomalies:
+            return verdict
+        checker = CHECKERS[verdict.checker]
+        final = tuple(each for each in verdict.anomalies if checker.is_final(history, each))
+        kept = damage.keep_decided(history, replace(verdict, anomalies=final)) if final else None
+        if kept is None or len(kept.anomalies) < len(verdict.anomalies):
+            self._suspects.add(checker)
+        return kept
 
     def _find_early_kinds(
         self, history: History, checkers: Iterable[type[Checker]], question: Question
@@ -87,5 +171,10 @@ def can_judge_early(checker: type[Checker], kind: str) -> bool:
     )
 
 
+def _judges_single_keys(checker: type[Checker]) -> bool:
+    return checker.subject == "replicas" or (checker.judges_windows and not checker.spans_keys)
+
+
 def _check(history: History, checkers: Iterable[type[Checker]]) -> Sequence[Verdict]:
-    return check_all(history, [each.name for each in checkers], witnesses=False)
+    names = [each.name for each in checkers]
+    return check_all(history, names, witnesses=False) if names else []

@@ -193,7 +193,7 @@ class Maker(msgspec.Struct, frozen=True):
         if schedule:
             result = self.runner.play(schedule, variations.get_seed_step(variation))
         else:
-            result = run_settings(settings)
+            result = run_settings(settings, stops_at=self.runner.stops_at)
             # A new run has other faults, and enough operations. So a build that refuses most of them does not pass.
             unproved = original.unproved and {*original.unproved} - {"load"}
             original = replace(original, unproved=unproved, ineffective=None)
@@ -265,7 +265,10 @@ def _prepare(run: str, failure: Failure, chosen: tuple[tuple[str, str], ...]) ->
     ]
     result = replace(source.result, history=history, repeated=source.schedule)
     original = Original.of(result, failures, is_shrunk="shrunk_from" in source.environment)
-    runner = replaying.Runner(replace(replay, settings=settings), seconds_max=resource_limits.SECONDS)
+    stops_at = () if failure.log_lines else (failure.symptom,)  # these lines may come after the first proof
+    runner = replaying.Runner(
+        replace(replay, settings=settings), seconds_max=resource_limits.SECONDS, stops_at=stops_at
+    )
     return Maker(original, runner)
 
 

@@ -309,8 +309,6 @@ def _choose_settings(source: Input, world: str, own: Mapping[str, Any]) -> Setti
         added = {"options": fitting(overrides.get("options", ()), system, source.settings.world)}
         configuration.validate(configuration.override(source.settings, added), elsewhere=True)
     settings = with_date(configuration.override(source.settings, {**overrides, "world": world}))
-    if settings.dense and world != source.settings.world:  # containers would stay behind after a failure
-        settings = replace(settings, fail_fast=False, go_on_after=())
     configuration.check_names(settings)
     configuration.check_world_settings(settings)
     test = make_test(settings, source.schedule)

@@ -6,6 +6,7 @@ But on another build, the seed may choose other failpoints, and another release 
 that attempt differs, the schedule runs too.
 """
 
+import dataclasses
 from collections.abc import Iterable, Iterator
 from contextlib import nullcontext
 
@@ -47,6 +48,8 @@ class Runner(msgspec.Struct, frozen=True):
     allowed: ResourceLimits = ResourceLimits()
     """If an attempt in the simulator needs more memory than this allows, it raises MemoryError."""
     watch: Watch = nullcontext
+    stops_at: tuple[str, ...] = ()
+    """As in `Test`. By default, an attempt lasts as long as the original run."""
 
     def run(self, number: int) -> Result:
         """Makes one attempt. In a deterministic world, `number` is added to the seed."""
@@ -80,8 +83,17 @@ class Runner(msgspec.Struct, frozen=True):
             raise MemoryError
         return result
 
+    def _list_stops(self) -> tuple[str, ...]:
+        """In the simulator, even the first attempt follows the schedule. It must stop where the original run did."""
+        replay, settings = self.replay, self.replay.settings
+        if self.stops_at or not (settings.fail_fast and replay.repeats_from_seed and replay.world.simulated):
+            return self.stops_at
+        failures = replay.source.list_failures()
+        return tuple(each.fingerprint for each in failures if not each.is_named(settings.go_on_after))
+
     def _execute(self, schedule: Schedule | None) -> Result:
-        (test := build_test(self.replay.settings, schedule)).world.prepare(test.database)
+        test = dataclasses.replace(build_test(self.replay.settings, schedule), stops_at=self._list_stops())
+        test.world.prepare(test.database)
         if test.world.simulated or not self.saves:
             with self.watch() as progress:
                 return execution.run(test, progress=progress, keeps_evidence=test.world.pins_choices)
@@ -131,8 +143,9 @@ def _note_differences(first: Result, replay: Replay) -> None:
     must_be_equal = replay.is_exact and source.journal is not None and not has_other_inputs
     if settings.options != source.settings.options and not source.settings.withheld:
         must_be_equal = False
-    if settings.fail_fast and replay.world.simulated:
-        must_be_equal = False  # the original run made extra reads for --fail-fast, which its schedule lacks
+    stops_alike = settings.fail_fast and replay.repeats_from_seed
+    if source.history is not None and source.history.is_stopped and not stops_alike:
+        must_be_equal = False  # a schedule does not say at which event the original run has stopped
     if source.environment.get("interrupted"):
         must_be_equal = False  # the replay goes on to its end
     if must_be_equal and not _is_identical(first, source) and _reproduces(first, replay):

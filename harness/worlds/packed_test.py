@@ -21,7 +21,16 @@ from sunder.harness.core.spec.world import Diagnosis, World
 from sunder.harness.judging.result import Recorded
 from sunder.nemeses.schedule import encode_schedule, load_schedule
 
-UNSAVED = "lean", "is_impatient", "tried_bytes_max", "trial_problem", "trial_saw_damage", "is_control_start"
+UNSAVED = (
+    "lean",
+    "stops_at",
+    "keeps_nodes",
+    "is_impatient",
+    "tried_bytes_max",
+    "trial_problem",
+    "trial_saw_damage",
+    "is_control_start",
+)
 """The fields of a test that `make_test` cannot restore from the settings. `PackedTest` carries them separately."""
 
 

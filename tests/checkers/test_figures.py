@@ -91,10 +91,10 @@ class TestWrites:
 
     @pytest.mark.parametrize("guarantee", ["causal", "register"])
     @pytest.mark.parametrize("later", [get(2), final(2), final(end="fail")], ids=["read", "final", "failed"])
-    def test_a_later_read_overrules_a_settled_one(self, guarantee, later):
+    def test_no_later_read_overrules_a_settled_one(self, guarantee, later):
         parts = put(1), put(2, 1), get(1, settled=True), later
         figures, anomalies = judge(*parts, checkers=["lost_writes"], lost_writes=guarantee)
-        assert (figures.writes.lost, anomalies) == (0, [])
+        assert (figures.writes.lost, anomalies) == (1, ["rolled-back"])
 
     @pytest.mark.parametrize(
         ("checker", "changes"),

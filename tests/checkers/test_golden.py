@@ -41,7 +41,14 @@ def read_golden(file: Path) -> History:
     return parse(text, Header(families=families, nodes=nodes, **others))
 
 
-@pytest.mark.parametrize("checker", [name for name, each in CHECKERS.items() if each.proves_early()])
+@pytest.mark.parametrize(
+    "checker",
+    [
+        name
+        for name, each in CHECKERS.items()
+        if each.proves_early() or (each.early_kinds and each.subject != "run")
+    ],
+)
 def test_no_beginning_of_a_valid_history_is_invalid(checker: str) -> None:
     """`--fail-fast` judges a history while operations are open."""
     files = [*GOLDEN.glob(f"{checker}/ok-*.txt")]

@@ -49,7 +49,9 @@ def test_every_small_history_loses_exactly_the_puts_that_nothing_covers() -> Non
             len(acknowledged),
             len(lost),
         )
-        assert lacks_writes(make_history(writes))("x", left) is bool(lost)
+        replaced = {*past[3], *(past[2] if end == "ok" or deleted else ()), *deleted}
+        is_old = bool(replaced.intersection(left).difference(*(past[id] for id in left)))
+        assert lacks_writes(make_history(writes))("x", left) is (bool(lost) or is_old)
 
 
 @pytest.mark.parametrize(

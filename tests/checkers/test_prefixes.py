@@ -1,10 +1,8 @@
 """`--fail-fast` judges the history so far. It must not end a run that would have had no anomaly."""
 
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
-import pytest
 from hypothesis import example, given, settings
 from test_episodes import RUNS, ns, record, tell
 
@@ -37,19 +35,14 @@ def record_with_watch(run: Any) -> History:
     return tell([*history.events], partial, guarantees=history.header.guarantees, obligations=CHECKERS)
 
 
-def judge_prefixes(history: History, path: Path) -> Iterator[bool]:
+def judge_prefixes(history: History) -> Iterator[bool]:
     """Says after each event of the nemesis and each observation whether `--fail-fast` would end the run."""
-    journal = MemoryJournal(history.header)
+    journal, judge = MemoryJournal(history.header), PrefixJudge()
+    judge.read_text = journal.bytes
     for event in history.events:
         journal.append(event)
         if event.process == "nemesis" or (event.process, event.type) == ("probe", "ok"):
-            path.write_bytes(journal.bytes())
-            yield any(PrefixJudge(path, ()).ask(question).anomaly for question in ("nodes", "anomaly"))
-
-
-@pytest.fixture(scope="module")
-def path(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return tmp_path_factory.mktemp("prefixes") / "history.jsonl"
+            yield any(judge.ask(question).anomaly for question in ("nodes", "anomaly"))
 
 
 @settings(max_examples=10)
@@ -57,7 +50,7 @@ def path(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @example(NOTHING | {"faults": [("fill-disk", 1, 5, 0)], "exits": [(2, "panic: no room", 0)]})
 @example(NOTHING | {"faults": [("fill-disk", 1, 5, 1)], "exits": [(2, "panic: no room", 0)]})
 @example(NOTHING | {"faults": [("pause", 2, 1, 0)], "hung": [(1, 0)]})
-def test_some_prefix_fails_exactly_if_a_node_has_failed_in_the_whole_run(path: Path, run: Any) -> None:
+def test_some_prefix_fails_exactly_if_a_node_has_failed_in_the_whole_run(run: Any) -> None:
     history = record_with_watch(run)
     has_failed = any(each.anomalies for each in check_all(history, ["crashes", "logs"], witnesses=False))
-    assert any(judge_prefixes(history, path)) == has_failed
+    assert any(judge_prefixes(history)) == has_failed

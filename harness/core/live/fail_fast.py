@@ -1,6 +1,7 @@
-"""`--fail-fast`: ends a run as soon as a failure is proved. Until then the run is unchanged, so the verdict is the same.
+"""Ends a run as soon as a failure is proved. Until then the run is unchanged, so the verdict is the same.
 
-The run asks the live judge at fixed times, and waits for each answer. Simulated time stands still meanwhile, so each run of a
+This serves `--fail-fast`, the jobs of a campaign, and the attempts to repeat a failure. The run asks the live judge after
+each round and at fixed times, and waits for each answer. Simulated time stands still meanwhile, so each run of a
 seed stops at the same moment. On real nodes, the clients go on.
 """
 
@@ -21,12 +22,6 @@ ASK_EVERY_NS = 249_999_999
 
 It is not a round number, because faults often begin at round times, and a replay could then swap the order of the
 question and the fault.
-"""
-
-GROWTH = 1.2
-"""Without windows, the judge checks the whole history for each question.
-
-So the run asks again only when the history has grown by this factor, in events or in time.
 """
 
 
@@ -68,7 +63,7 @@ class FailFast(Participant):
 
 
 class FailFastOnPrefix(FailFast):
-    """Asks a judge that checks the whole history each time."""
+    """Asks the judge of a run without windows: after each round, and when the history has grown in events or in time."""
 
     def __init__(
         self, session: Session, alarms: AlarmWatch, polling: Polling, plan: Plan, keys: Keys
@@ -76,18 +71,24 @@ class FailFastOnPrefix(FailFast):
         super().__init__(session, alarms)
         self._polling, self._plan, self._keys = polling, plan, keys
         self._due_events = self._due_ns = 0.0
+        self._polls_nodes = session.test.fail_fast
+        """Polls change the history, so only a setting that a replay has too may ask for them."""
 
     async def end_round(self) -> None:
-        await super().end_round()
-        if self.session.test.world.deterministic:  # real clients would have to wait
-            await self._stop_if_found("anomaly")
+        await self._judge_answers()
+        if self._polls_nodes and not self.session.stopping.is_set():
+            await super().end_round()
+
+    async def _judge_answers(self) -> None:
+        growth = self.session.test.world.pacing.judging_growth
+        self._due_events = growth * self._keys.events
+        self._due_ns = growth * self.session.world.now_ns() + SECOND
+        await self._stop_if_found("anomaly")
 
     async def _await_anomaly(self) -> bool:
-        events, now_ns = self._keys.events, self.session.world.now_ns()
-        if events > self._due_events or now_ns > self._due_ns:
-            self._due_events, self._due_ns = GROWTH * events, GROWTH * now_ns + SECOND
-            await self._stop_if_found("anomaly")
-        if self._plan.is_settling:  # the round may be stuck waiting for a dead node
+        if self._keys.events > self._due_events or self.session.world.now_ns() > self._due_ns:
+            await self._judge_answers()
+        if self._polls_nodes and self._plan.is_settling:  # the round may be stuck waiting for a dead node
             await self._polling.update_alarms()
             await self._judge_nodes()
         return False
@@ -107,7 +108,9 @@ class FailFastAtEnd(Participant):
     async def running(self) -> AsyncGenerator[None]:
         yield
         session = self.session
+        if session.stopping.is_set():
+            return
         await session.world.processes(recovered=False)
         await self._alarms.poll()
-        if (await session.ask_judge("nodes")).anomaly or (await session.ask_judge("any anomaly")).anomaly:
+        if (await session.ask_judge("any anomaly")).anomaly:
             session.stopping.set()

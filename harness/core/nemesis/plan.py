@@ -27,6 +27,7 @@ class Plan:
         """The number of steps that have begun."""
         self._run_ns = now_ns
         self._is_replay = replayed is not None
+        self._was_stopped = replayed is not None and replayed.fails_fast
         self._is_ordered = replayed is not None and any(each.after for each in replayed.events)
         self.lag_ns = 0
         """How far the run is behind its plan. Add it to a time of the plan to get the time of the run."""
@@ -48,8 +49,10 @@ class Plan:
 
         While a replayed round settles, this is also true if the original run had steps left at that point.
         """
-        lookahead = self.steps[self.position - 1].lookahead if self.is_settling else None
-        return bool(self.remaining or (lookahead and lookahead.has_more))
+        if self.remaining or not self.is_settling:
+            return bool(self.remaining)
+        lookahead = self.steps[self.position - 1].lookahead
+        return lookahead.has_more if lookahead else self._was_stopped
 
     @property
     def next_round(self) -> tuple[Sequence[TimedFault], TimedFault | None]:

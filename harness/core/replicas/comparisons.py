@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from sunder.harness.core.keys.keys import Keys
 from sunder.harness.core.replicas import member_digests
 from sunder.harness.core.replicas.answers import Answers, LacksWrite
-from sunder.harness.core.replicas.inspected import Comparison, Differences
+from sunder.harness.core.replicas.inspected import Comparison, Differences, Hints
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.session import Session
@@ -104,6 +104,14 @@ class Comparisons:
             answers, is_owed=is_owed or self._promise.must_agree, shares_rest=not is_last
         )
         return answers
+
+    async def await_hints(self, keys: Sequence[str]) -> list[str]:
+        """Waits for the delivery of the hints for these keys. Returns the keys that are known to have none."""
+        pending = await self._inspector.find_pending_keys()
+        if pending and not {*keys}.isdisjoint(pending):
+            await self._watcher.await_agreement(Hints(self._inspector), is_owed=False)
+            pending = await self._inspector.find_pending_keys()
+        return [] if pending is None else [key for key in keys if key not in pending]
 
     def _may_differ(self, part: Session, key: str) -> bool:
         """A value in a key that no client has written is a phantom, which later reads show."""

@@ -192,12 +192,19 @@ class Ledger:
 
     def may_lack_write(self, key: Any, ids: Collection[Any]) -> bool:
         """Whether an answer may lack an acknowledged write that has not been awaited yet. It errs only towards True."""
-        return bool(self.select_late(key, self.compare(key, {"": ids}, NEVER - 1).missing))
+        return bool(self.select_late(key, self._find_lacking(key, ids)))
 
     def has_awaited(self, key: Any, ids: Collection[Any]) -> bool:
         """Whether an answer lacks acknowledged writes, and the run has already waited in vain for all of them."""
-        missing = self.compare(key, {"": ids}, NEVER - 1).missing
+        missing = self._find_lacking(key, ids)
         return bool(missing) and not self.select_late(key, missing)
+
+    def _find_lacking(self, key: Any, ids: Collection[Any]) -> set[Any]:
+        """Returns the acknowledged writes that an answer may lack. It lacks a delete if it shows a value that this removed."""
+        writes, lacking = self._keys.get(key, {}), {*self.compare(key, {"": ids}, NEVER - 1).missing}
+        shown = _close_over(writes, ids)
+        unseen = {id for id, write in writes.items() if write.acknowledged_ns != NEVER and id not in shown}
+        return lacking if _close_over(writes, unseen).isdisjoint(ids) else lacking | unseen
 
     def note_wait(self, keys: Iterable[Any], now_ns: int) -> None:
         """Notes that the run has waited in vain for the missing writes of these keys."""

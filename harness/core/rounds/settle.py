@@ -5,7 +5,7 @@ stale answer. Meanwhile, it waits for service, and compares all members. Then it
 older ones. If the database's reads may repair replicas, the watcher observes these before any of those reads.
 
 A read is marked as `settled` if an acknowledged write that it lacks is certainly lost: the replicas have agreed on its key,
-and no write of it can still be on its way. So a run that stops early has judged its earlier rounds.
+or the read asks all of them, and no write of it can still be on its way. So a run can stop after the round that lost a write.
 """
 
 from collections.abc import AsyncGenerator, Sequence
@@ -196,9 +196,10 @@ class Examiner:
         settled = {key for key in keys if may_settle and comparison.is_settled(key)}
         meta = {"settled": True, **comparison.settled_quorum}
         unread = await audit(part, keys, meta=dict.fromkeys(settled, meta))
-        if may_settle and isinstance(comparison, Answers):
-            read = (key for key in keys if key not in unread and key in ledger.answers)
-            shown = {key: ledger.answers[key] for key in read}
+        shown = {key: ledger.answers[key] for key in keys if key not in unread and key in ledger.answers}
+        if may_settle and not isinstance(comparison, Answers):
+            await self._read_again(part, [key for key in shown if key not in settled], lacks_write)
+        elif may_settle:
             lacking = [
                 key for key, ids in shown.items() if ledger.has_awaited(key, ids) or lacks_write(key, ids)
             ]
@@ -209,6 +210,12 @@ class Examiner:
                 await audit(part, lacking, [node], meta=dict.fromkeys(lacking, meta))
             ledger.note_wait(lacking, part.world.now_ns())
         return len(keys) - len(unread)
+
+    async def _read_again(self, part: Session, keys: Sequence[str], lacks_write: LacksWrite) -> None:
+        """Settles the keys whose answers lack a write, if the nodes show their hints. The replicas may still differ."""
+        if lacking := [key for key in keys if lacks_write(key, self._ledger.answers[key])]:
+            lacking, n = await self._comparisons.await_hints(lacking), part.test.workload_options.n
+            await audit(part, lacking, meta={key: {"settled": True, "r": n, "pr": n} for key in lacking})
 
     async def _await_writes(self, part: Session, keys: Sequence[str], lacks_write: LacksWrite) -> set[str]:
         """Compares keys whose answers lack a write, and waits for it. Returns the keys that have settled."""

@@ -35,8 +35,12 @@ def is_judged_live(test: Test) -> bool:
 
 def has_judge(test: Test) -> bool:
     """Whether the run has a `LiveJudge`, with windows or without."""
+    if test.stops_at and not is_long(test):
+        return True
     if test.schedule is not None:
-        return test.schedule.fails_fast and not (test.ends_with_clients or test.world.simulated)
+        # In simulated time, a replay polls the nodes as its original did, so that both have the same timing.
+        polls_alike = test.fail_fast and test.world.deterministic and not is_long(test)
+        return polls_alike or (test.schedule.fails_fast and not test.ends_with_clients)
     return is_judged_live(test) or (test.fail_fast and not is_long(test))
 
 

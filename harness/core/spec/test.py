@@ -95,6 +95,10 @@ class Test(Parameters):
     """The recorded operations and faults of an earlier run, which this test repeats."""
     lean: bool = False
     """Whether to skip everything that the verdict on the clients' operations does not need."""
+    stops_at: Sequence[str] = ()
+    """The fingerprints or symptoms that the run is looking for. It stops as soon as it has proved one, and at no other."""
+    keeps_nodes: bool = True
+    """Whether containers stay for the user if `fail_fast` has stopped the run."""
     is_impatient: bool = False
     """Whether all waits for service are short. Such a run may accuse a slow node, so it is only a hint for shrinking."""
     reached: frozenset[str] | None = None

@@ -43,6 +43,8 @@ class Pacing(NamedTuple):
     """Whether to follow the nodes' logs and resources all the time, so that an interrupted run keeps them."""
     records_timing: bool = False
     """Whether the history has all that a schedule needs to repeat overlapping steps at their exact times."""
+    judging_growth: float = 1.15
+    """By what factor a history grows during a round before the run asks its judge again. The cheaper a run is, the rarer that must be."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -10,6 +10,7 @@ from sunder.harness.config.objects import read_tuning
 from sunder.harness.config.registry import options_of_system
 from sunder.harness.config.settings import Settings
 from sunder.harness.reproduce.conditions import covers, list_tuned, name_fault
+from sunder.history.history import History
 from sunder.nemeses import pacing
 from sunder.nemeses.fault import FAULTS, Disruption, Settle, tag_of
 from sunder.nemeses.schedule import Schedule, TimedFault
@@ -41,6 +42,18 @@ def cut(schedule: Schedule, end_ns: int, begin_ns: int = 0) -> Schedule:
     moved = pacing.change_events(part, lambda event: {"time": event.time - begin_ns})
     questions = tuple(ns - begin_ns for ns in schedule.leader_questions if begin_ns <= ns <= end_ns)
     return replace(moved, end=max(0, min(end_ns, schedule.end) - begin_ns), leader_questions=questions)
+
+
+def keep_played(schedule: Schedule, history: History) -> Schedule:
+    """Ends a schedule where a run of it has stopped at its failure. Returns the same schedule if the run went on to its end."""
+    if not history.is_stopped:
+        return schedule
+    if not (rest := pacing.list_unplayed(schedule, history)):
+        return replace(schedule, fails_fast=True)
+    end_ns = min(each.time for each in rest)
+    questions = tuple(ns for ns in schedule.leader_questions if ns <= end_ns)
+    played = without(schedule, rest)
+    return replace(played, end=min(end_ns, schedule.end), leader_questions=questions, fails_fast=True)
 
 
 def remove_last_settle(schedule: Schedule) -> Schedule:

@@ -65,8 +65,10 @@ def end_with_witness(s: Shrinker) -> Schedule:
     if not s.oracle.world.pacing.records_timing:
         return cut
     if end_ns <= s.witness.heal_ns:
-        # The run can stop at its anomaly, unless that is a lost write: only the final reads tell it from a stale read.
-        return replace(cut, fails_fast=can_judge_early(checker, s.anomaly.kind) and not s.anomaly.is_loss)
+        # The run can stop at its anomaly. But only settled or final reads tell a lost write from a stale read.
+        kind = s.anomaly.kind
+        is_decided = kind in checker.early_kinds or not s.anomaly.is_loss
+        return replace(cut, fails_fast=can_judge_early(checker, kind) and is_decided)
     # If the cluster does not recover, each check after a round and each final read takes long. So make few of them.
     cut = edits.remove_last_settle(cut)
     return replace(cut, keys=(key,)) if isinstance(key, str) and any(o.key == key for o in cut.ops) else cut

@@ -227,7 +227,8 @@ class Docker(ContainerWorld):
             )
         provider.stays_reachable = keep
         # The containers of a user must lose their faults at the end, and they stay anyway.
-        if test.fail_fast and isinstance(provider, Containers) and not self.finds_running_nodes(database):
+        stays = test.fail_fast and test.keeps_nodes and test.schedule is None
+        if stays and isinstance(provider, Containers) and not self.finds_running_nodes(database):
             provider.keep_file = (folder / run_files.KEPT).resolve()
         return provider
 

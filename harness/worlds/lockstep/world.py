@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from sunder.checkers.registry import find_checker
 from sunder.harness.common.options import option
 from sunder.harness.common.own_processes import count_fitting
 from sunder.harness.core.spec.database import Database
@@ -17,6 +18,7 @@ from sunder.harness.worlds.containers.world import ContainerWorld, Docker
 from sunder.history.history import History
 from sunder.lockstep import SCHEDULING, TRACE, InspectionHook, find_cache
 from sunder.machine.disk.sabotage import SABOTAGES
+from sunder.nemeses.fault import Settle
 from sunder.nemeses.schedule import Schedule, reseeded
 
 MEMORY_MB = 2_000
@@ -95,7 +97,12 @@ class Lockstep(ContainerWorld):
 
     def abridge(self, test: Test, checker: str) -> Test:
         # Leaving out anything but the end would change the timing of the nodes.
-        return replace(test, lean=True) if test.schedule and test.schedule.fails_fast else test
+        schedule, kind = test.schedule, find_checker(checker)
+        if schedule is None or not schedule.fails_fast:
+            return test
+        needs_settled_reads = kind.subject == "answers" and kind.early_kinds
+        has_them = any(isinstance(each.fault, Settle) for each in schedule.faults)
+        return test if needs_settled_reads and not has_them else replace(test, lean=True)
 
     def can_inject(self, family: str, open_world: Callable[[], RunningWorld]) -> bool:
         return True  # no fault depends on the machine

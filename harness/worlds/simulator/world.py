@@ -54,7 +54,14 @@ class Simulator(World):
     where = "in the simulator"
     simulated = True
     measures = ("disk",)
-    pacing = Pacing(overlaps_faults=False, keeps_gaps=False, stretch_max=1, readers_max=1, polls_nodes=False)
+    pacing = Pacing(
+        overlaps_faults=False,
+        keeps_gaps=False,
+        stretch_max=1,
+        readers_max=1,
+        polls_nodes=False,
+        judging_growth=2,
+    )
     deterministic = True
     attempt_seconds = 1
     attempts_max = 1
@@ -92,7 +99,7 @@ class Simulator(World):
 
     @classmethod
     def repeat(cls, schedule: Schedule, attempt: int) -> Schedule:
-        return reseeded(structs.replace(schedule, fails_fast=False, pins=None), attempt)
+        return reseeded(structs.replace(schedule, pins=None), attempt)
 
     def abridge(self, test: Test, checker: str) -> Test:
         recovery_seconds = min(SHORT_RECOVERY_SECONDS, test.recovery_time_seconds)

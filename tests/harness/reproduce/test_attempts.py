@@ -119,7 +119,7 @@ def fake_runs(monkeypatch: pytest.MonkeyPatch, *results: Result) -> list[tuple[S
     played, left = list[tuple[Schedule, int]](), iter(results)
 
     monkeypatch.setattr(replaying.Runner, "play", lambda _, *attempt: played.append(attempt) or next(left))
-    monkeypatch.setattr(attempts, "run_settings", lambda _: next(left))
+    monkeypatch.setattr(attempts, "run_settings", lambda _, stops_at: next(left))
     return played
 
 

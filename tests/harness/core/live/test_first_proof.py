@@ -74,11 +74,10 @@ def test_a_run_goes_on_if_the_final_reads_may_refute_its_anomaly(monkeypatch: py
     assert not any(event.f == ENDED_EARLY for event in result.history.harness_events)
 
 
-@pytest.mark.parametrize(("world", "fails_fast"), [("lockstep", True), ("docker", False), ("sim", False)])
-def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_or_proved_bug(
-    world: str, fails_fast: bool
-) -> None:
-    plan = config.plan({"worlds": world, "seeds": 1, "defaults": {"dense": True}}, name="a", source="a.yaml")
+@pytest.mark.parametrize("world", ["lockstep", "docker", "sim"])
+@pytest.mark.parametrize("dense", [True, False])
+def test_each_job_fails_fast_but_not_at_a_muted_or_proved_bug(world: str, dense: bool) -> None:
+    plan = config.plan({"worlds": world, "seeds": 1, "defaults": {"dense": dense}}, name="a", source="a.yaml")
     plan = replace(plan, notes={"lost": Note(muted=True, symptoms=("lost",))})
     [(label, settings)], failure = plan.labelled.items(), make_failure("dynamo", "cart", "stale")
     earlier = Outcome(
@@ -86,5 +85,5 @@ def test_only_a_job_in_lockstep_fails_fast_and_not_at_a_muted_or_proved_bug(
     )
     job = Planner(plan, 1, [earlier], Counter()).choose(())
     assert job is not None
-    assert job.settings.fail_fast is fails_fast
-    assert job.settings.go_on_after == (("cart/stale", "lost") if fails_fast else ())
+    assert job.settings.fail_fast
+    assert job.settings.go_on_after == ("cart/stale", "lost")
