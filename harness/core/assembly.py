@@ -65,6 +65,7 @@ class Assembly(ABC):
     keys_class: ClassVar[type[Keys]] = Keys
     nemesis_class: ClassVar[type[Nemesis]] = Nemesis
     comparisons_class: ClassVar[type[Comparisons]] = Comparisons
+    watcher_class: ClassVar[type[Watcher]] = Watcher
     examiner_class: ClassVar[type[Examiner]] = Examiner
     looks_class: ClassVar[type[Looks]] = SampledLooks
     served_max: ClassVar[int] = 100
@@ -164,7 +165,7 @@ class Assembly(ABC):
 
     @cached_property
     def watcher(self) -> Watcher:
-        return Watcher(
+        return self.watcher_class(
             self.session, self.nemesis, self.inspector, self.ledger, lambda: self.load.round.number
         )
 

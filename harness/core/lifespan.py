@@ -70,6 +70,7 @@ class Lifespan:
             for task in sampling:
                 task.cancel()
             session.cluster.streams.close()
+            self._inspector.end_run()
             await world.stop()
 
     def record(self, work: Coroutine[Any, Any, None]) -> Recorded:

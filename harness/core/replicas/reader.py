@@ -19,6 +19,10 @@ ATTEMPTS = 2
 """The first request after a node's restart may fail only because its connection is old."""
 
 
+type Pool = dict[str, list[DriverConnection]]
+"""The idle connections to each node, because a new one costs more than several requests. A closed pool has no nodes."""
+
+
 def find_readable_workload(cluster: RunningCluster) -> str:
     """Returns the name of a workload of the run whose keys the client can read on single nodes, or ""."""
     workload = cluster.test.workload
@@ -38,8 +42,11 @@ def has_unique_puts(workload: Workload) -> bool:
 class ReplicaReader:
     """Has a connection to each node. Its methods raise UsageError if the client's code is wrong."""
 
-    def __init__(self, cluster: RunningCluster, workload: str, polls: Polls | None = None) -> None:
-        self._cluster, self._workload, self._polls = cluster, workload, polls
+    def __init__(
+        self, cluster: RunningCluster, workload: str, polls: Polls | None = None, pool: Pool | None = None
+    ) -> None:
+        """It takes its connections from the `pool`, and leaves them there."""
+        self._cluster, self._workload, self._polls, self._pool = cluster, workload, polls, pool
         self._connections: dict[str, DriverConnection] = {}
         self.errors: dict[str, str] = {}
         """The nodes that did not answer the latest request, each with its error."""
@@ -104,6 +111,8 @@ class ReplicaReader:
 
     def _connect(self, node: str) -> DriverConnection:
         cluster = self._cluster
+        if node not in self._connections and self._pool and self._pool[node]:
+            self._connections[node] = self._pool[node].pop()
         if node not in self._connections:
             self._connections[node] = cluster.connection_to(
                 lambda _: cluster.node(node), self._workload, value_bytes_max=cluster.test.value_bytes_max
@@ -112,4 +121,8 @@ class ReplicaReader:
 
     def close(self) -> None:
         while self._connections:
-            self._connections.popitem()[1].close()
+            node, connection = self._connections.popitem()
+            if self._pool:
+                self._pool[node].append(connection)
+            else:
+                connection.close()

@@ -27,7 +27,7 @@ from sunder.harness.core.replicas.inspector import ClientInspector
 from sunder.harness.core.replicas.ledger import Ledger
 from sunder.harness.core.replicas.polls import Polls
 from sunder.harness.core.replicas.promise import Promise
-from sunder.harness.core.replicas.reader import ReplicaReader
+from sunder.harness.core.replicas.reader import Pool, ReplicaReader
 from sunder.harness.core.spec.inspector import Acknowledged, Copy, Lag, Moment, Source
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import MS
@@ -57,6 +57,7 @@ class ReplicaInspector(ClientInspector):
     ) -> None:
         super().__init__(cluster, recorder, promise, ledger, digests)
         self._workload, self._polls = workload, Polls()
+        self._pool: Pool = {node: [] for node in cluster.world.nodes}
         self._replicas: dict[str, tuple[str, ...]] = {}
         """The replicas of the keys that get final reads."""
         self._quiet: Copies = {}
@@ -67,7 +68,12 @@ class ReplicaInspector(ClientInspector):
         self._locating = asyncio.Lock()
 
     def open_reader(self) -> ReplicaReader:
-        return ReplicaReader(self.cluster, self._workload, self._polls)
+        return ReplicaReader(self.cluster, self._workload, self._polls, self._pool)
+
+    def end_run(self) -> None:
+        while self._pool:
+            for connection in self._pool.popitem()[1]:
+                connection.close()
 
     async def watch(self, node: str, goes_on: Callable[[], bool]) -> None:
         """Reads the keys that are changing, so that a report can say when a replica went wrong. Lockstep shows the disks instead."""

@@ -42,9 +42,6 @@ from sunder.history.cluster_state import EXITED
 from sunder.history.generator import MS, NEVER, SECOND
 from sunder.nemeses.harm import DISK_ERRORS, TO_FILES, Harm
 
-PAUSE_SHARE = 0.08
-"""The pause between two polls, as a share of the time so far. It sets the precision of a measurement."""
-
 LOOK_BACK_NS_MAX = 250 * MS
 """The longest pause of a source that looks back, because nodes remember only their latest changes."""
 
@@ -105,6 +102,9 @@ class _Watch:
 
 class Watcher:
     """Watches the replicas of one run. `find_round` returns the number of the current round."""
+
+    pause_share, pause_ns_min = 0.08, 0
+    """The pause between two polls, as a share of the time so far, and its minimum. They set the precision of a measurement."""
 
     def __init__(
         self,
@@ -209,7 +209,8 @@ class Watcher:
         source, asked_ns, now_ns = watch.source, watch.asked_ns, self._world.now_ns()
         began_ns = source.written_ns or watch.moment.at_ns
         since_ns = 0 if source.is_confirming else now_ns - max(began_ns, source.changed_ns or 0)
-        pause_ns = min(since_ns, LOOK_BACK_NS_MAX) if source.looks_back else since_ns * PAUSE_SHARE
+        pause_ns = min(since_ns, LOOK_BACK_NS_MAX) if source.looks_back else since_ns * self.pause_share
+        pause_ns = max(pause_ns, self.pause_ns_min)
         due_ns = [at_ns for share in AROUND_LIMIT if (at_ns := began_ns + share * self._limit_ns) > asked_ns]
         until_ns = min(now_ns + max(source.pause_ns_min, pause_ns), self._find_end_ns(watch), *due_ns)
         return max(0, math.ceil(until_ns - now_ns))

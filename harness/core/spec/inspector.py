@@ -216,3 +216,6 @@ class Inspector:
     def pack_changes(self) -> bytes:
         """Returns what polls of the nodes have shown, for a red run's report. Only sunder's own inspectors have a format for this."""
         return b""
+
+    def end_run(self) -> None:
+        """Called before the nodes stop, also after an error."""

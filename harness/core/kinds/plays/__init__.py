@@ -7,12 +7,14 @@ from functools import cached_property, partial
 from sunder.harness.core.kinds.timetable import Timetable
 from sunder.harness.core.participant import Participant
 from sunder.harness.core.replicas.looks import Looks
+from sunder.harness.core.replicas.watcher import Watcher
 from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.rounds.settle import Examiner
 from sunder.harness.core.session import Session
 from sunder.harness.core.spec import planning
 from sunder.harness.core.spec.test import Test
+from sunder.history.generator import MS
 from sunder.nemeses.plays import Plays as PlayInjections
 from sunder.nemeses.schedule import TimedFault
 
@@ -27,7 +29,14 @@ class PlayExaminer(Examiner):
         yield
 
 
+class FrugalWatcher(Watcher):
+    """Polls less often, because the polls would otherwise outnumber the requests of a play."""
+
+    pause_share, pause_ns_min = 0.25, 200 * MS
+
+
 class Plays(Timetable):
+    watcher_class = FrugalWatcher
     keys_class, examiner_class, looks_class = PlayedKeys, PlayExaminer, Looks
 
     @classmethod
