@@ -23,6 +23,8 @@ from .performance import Performance
 
 
 class PlayExaminer(Examiner):
+    keys_max = 2  # the watcher has compared the replicas of all
+
     @asynccontextmanager
     async def _reading_victims(self, keys: Sequence[tuple[Session, Sequence[str]]]) -> AsyncGenerator[None]:
         """The play has already asked its victims."""
