@@ -14,9 +14,6 @@ FIRST_SENTINEL = 800_000_001
 FIRST_PLAYED = 880_000_001
 """The same for the keys of plays."""
 
-FIRST_IDLE = 890_000_001
-"""The same for the keys that lie idle between their writes (harness/core/kinds/dense/key_lives.py)."""
-
 _OWN = re.compile("|".join([AFTER_HEAL.format(".*"), PRELOAD.format(r"\d+"), r"k8\d{8}"]))
 
 
@@ -27,12 +24,3 @@ def is_own_key(key: Any) -> bool:
     [True, True, True, False, False]
     """
     return isinstance(key, str) and _OWN.fullmatch(key) is not None
-
-
-def is_idle_key(key: Any) -> bool:
-    """Whether sunder has drawn the life of this key.
-
-    >>> is_idle_key(f"k{FIRST_IDLE}"), is_idle_key(f"k{FIRST_SENTINEL}"), is_idle_key(None)
-    (True, False, False)
-    """
-    return isinstance(key, str) and key.startswith("k89") and is_own_key(key) and key[1:].isdecimal()

@@ -23,11 +23,10 @@ Time
     database's election timeout, and each order of magnitude is equally likely. Many steps wait for an acknowledged write
     instead.
 
-Stores without a leader (absences.py, harness/core/kinds/dense/key_lives.py)
-    A job has one separation and one kind of crash, and owes no rotation. Many jobs get wrong clocks, wipes, or changes
-    of the members. With wrong clocks, half of the crashed nodes return with an earlier one.
-    A third of the absences outlast one of the store's periods, such as the grace period of its tombstones. Some keys
-    lie idle for as long, and are written or deleted while a node is away, or through a node that has just returned.
+Stores without a leader (plays.py)
+    Most of their jobs are plays. Any other job has one separation and one kind of crash, and owes no rotation. Many jobs get
+    wrong clocks, wipes, or changes of the members. A third of the absences outlast one of the store's periods, such as the
+    grace period of its tombstones.
 
 Maintenance (maintenance.py)
     A maintenance operation begins after each write that a step has waited for. Half of the crashes and pauses are timed
@@ -46,7 +45,7 @@ from msgspec.structs import replace
 
 from sunder.history.generator import NEVER
 from sunder.nemeses import series
-from sunder.nemeses.absences import NOTICE, draw_long_time, set_clocks_back
+from sunder.nemeses.absences import NOTICE, draw_long_time
 from sunder.nemeses.disk import HANGS, FillDisk, SlowFsync
 from sunder.nemeses.draw import Draw, between, choose, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import (
@@ -205,9 +204,7 @@ class DenseInjections(Injections):
             self.number += 1
             self._uses[name] += 1
             is_isolated = name == "wipe" and "partition" in self._list_away() and self._is("corner", 2)
-            has_old_clock = self._returns_with_old_clock(name)
             locks = self._locks(name) | ({"partition"} if is_isolated else set[str]())
-            locks |= {"clock"} if has_old_clock else set[str]()
             at_ns = max(at_ns, *(self._free_ns.get(lock, 0) for lock in locks))
             at_ns += self._span(GAP, "gap") if place else 0
             length_ns = self._draw_length(name)
@@ -216,8 +213,6 @@ class DenseInjections(Injections):
                 if is_isolated
                 else self._inject(name, length_ns, is_first=not place)
             )
-            if has_old_clock:
-                steps = set_clocks_back(steps, self._election_ns, self._draw, self.number)
             self._add(steps, at_ns)
             busy_ns = length_ns if name == "membership" else steps[-1].time
             self._free_ns |= dict.fromkeys(locks, at_ns + busy_ns)
@@ -227,10 +222,6 @@ class DenseInjections(Injections):
             notice_ns = NOTICE * self._election_ns
             return notice_ns + draw_long_time(self._scope.periods_ns, self._draw, "length", self.number)
         return self._span(LENGTH, "length")
-
-    def _returns_with_old_clock(self, family: str) -> bool:
-        is_possible = FAMILY[family].crashes and "clock" in self._allowed and bool(self._scope.periods_ns)
-        return is_possible and self._is("old-clock", 2)
 
     def _inject(self, family: str, length_ns: int, *, is_first: bool) -> list[TimedFault]:
         steps = self._faults(family, length_ns, self._election_ns)

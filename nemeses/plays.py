@@ -19,6 +19,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from sunder.history.generator import MS, NEVER
+from sunder.nemeses.absences import NOTICE
 from sunder.nemeses.clock import SKEW_MS_MAX, ResetClocks, Skew
 from sunder.nemeses.disk import Rollback, Snapshot
 from sunder.nemeses.draw import Draw, between, choose, log_uniform, shuffle_items
@@ -42,9 +43,6 @@ from sunder.nemeses.partition import both_ways, deafen
 from sunder.nemeses.plan import Injections, Scope
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import nodes_in
-
-NOTICE = 2
-"""How long a store may need to notice that a node is away, in election timeouts. Only then do its periods begin."""
 
 PATIENCE = 6
 """How long a step waits for the requests before it, and for nodes that are starting, in election timeouts."""

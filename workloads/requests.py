@@ -8,7 +8,6 @@ import msgspec
 from sunder.checkers.registry import read_level
 from sunder.history.generator import Ask
 from sunder.history.op import Op
-from sunder.history.own_keys import is_idle_key
 from sunder.history.recorder import Recorder
 from sunder.workloads import body
 from sunder.workloads.canaries import BY_CAS, CanaryOperations
@@ -167,7 +166,7 @@ class ContextInvoker(StoreInvoker):
             meta = {name: each for name, each in meta.items() if name not in unsent}
         if op.f == "get":
             return Op(op.process, "invoke", "get", op.key, node=node, meta=meta)
-        read, reads_first = self._context(op), requests.reads_for_context or is_idle_key(op.key)
+        read, reads_first = self._context(op), requests.reads_for_context
         if op.f == "delete" and not (requests.deletes and (read.ids or not requests.contexts)):
             if requests.deletes and reads_first:
                 self._waiting = Ask("delete", op.key, op.value, meta)
@@ -213,33 +212,12 @@ class StoreWorkload(Declared, frozen=True, kw_only=True):
     def reads_only(self, op: Ask | Op) -> bool:
         return op.f == self.final_f
 
-    def can_move(self, write: Ask) -> bool:
-        """Whether `move` accepts this operation."""
-        return not self.reads_only(write)
-
-    def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
-        """Turns a write into one that stores a value under another key, or `deletes` that key if the workload can.
-
-        `back` selects the context of a put, as in `ContextInvoker`.
-        """
-        f = next(each for each in ("delete", "remove") if each in self.operations) if deletes else "put"
-        meta = write.meta if f == write.f else {}
-        return Ask(
-            f, key, write.value, {**meta, "back": back} if back and not deletes else meta, write.thread
-        )
-
 
 class MergingWorkload(StoreWorkload, frozen=True, kw_only=True):
     """A workload whose clients read a key, merge its values, and write the result back."""
 
     writes_by_cas = True
     usual_mistake = "`cas` with `old` = None must store the first value of a key"
-
-    def can_move(self, write: Ask) -> bool:
-        return write.f == "add"
-
-    def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
-        return msgspec.structs.replace(write, key=key)
 
     def declare(self, database: Declaration) -> dict[str, Any]:
         checker = self.checkers[0]

@@ -13,7 +13,6 @@ from sunder.checkers.health.concerns import list_concerns
 from sunder.checkers.obligations import Status, decide, describe_allowed
 from sunder.checkers.verdict import Valid
 from sunder.harness.campaign.records import AVOIDED, Coverage
-from sunder.harness.campaign.situations import count_situations
 from sunder.harness.config.configuration import get_variable
 from sunder.harness.config.objects import make_test
 from sunder.harness.config.settings import ALL, Settings
@@ -28,7 +27,7 @@ from sunder.timeline.episodes import timeline_of
 from sunder.timeline.maintenance import group_attempts
 from sunder.timeline.steps import CANDIDATES, UNCONFIRMED, description, family_of, seen_after
 
-FAULT, FAILPOINT, SETTING, SITUATION, GOAL = "fault", "failpoint", "setting", "situation", "goal"
+FAULT, FAILPOINT, SETTING, GOAL = "fault", "failpoint", "setting", "goal"
 
 POWER = "power"
 
@@ -37,7 +36,7 @@ KINDS = {
     MAINTENANCE: "Maintenance",
     FAILPOINT: "Failpoints",
     LEADER: "Leaders that were hit",
-    SITUATION: "Situations",
+    "situation": "Situations",  # only in the logs of sunder 0.1
     SETTING: "Settings",
     AVOIDED: "Workarounds for known failures",
     GOAL: "Coverage goals",
@@ -64,7 +63,6 @@ def measure(asked: Settings, drawn: Settings, result: Result) -> Coverage:
         FAILPOINT: {name: 0 for op in steps for name in seen_after(op).get(CANDIDATES, ())}
         | Counter(iter(families.get(FAILPOINT, {}).get("failpoints", ()))),
         LEADER: Counter(nodes[0] for nodes in aimed if len(nodes) == 1),
-        SITUATION: count_situations(make_test(drawn), result.history),
         SETTING: {
             name_choice(name, each): int(each == get_variable(drawn, name) and result.history.answered)
             for name, values in list_choices(asked).items()

@@ -14,7 +14,7 @@ from sunder.nemeses.failpoint import (
     KillAtFailpoint,
     StopAtFailpoint,
 )
-from sunder.nemeses.fault import Disruption, Kill, Partition, Settle, Skew, tag_of
+from sunder.nemeses.fault import Disruption, Kill, Partition, Settle, tag_of
 from sunder.nemeses.plan import Scope, plan_parts
 from sunder.nemeses.rotation import Rotation
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault, split_round
@@ -199,14 +199,3 @@ def test_only_without_a_leader_do_faults_outlast_the_periods_of_the_store() -> N
         return max(later.time - each.time for each, later in pairwise(steps)) / SECOND
 
     assert find_longest(plan()) < 20 < find_longest(plan_without_leader("pause")) < 83
-
-
-def test_without_a_leader_some_nodes_return_with_a_clock_from_before_their_crash() -> None:
-    steps = plan_without_leader("kill", "clock")
-    pairs = [(a, b) for a, b in pairwise(steps) if isinstance(a.fault, Skew) and a.order + 1 == b.order]
-    crashes = [(skew, kill) for skew, kill in pairs if isinstance(kill.fault, Kill)]
-    assert crashes
-    for skew, kill in crashes:
-        *_, restart, reset = (each for each in steps if each.order // SERIES_MAX == kill.order // SERIES_MAX)
-        assert (tag_of(restart.fault), tag_of(reset.fault)) == ("restart", "reset-clocks")
-        assert all(restart.time + skew.fault.offsets_ns[node] < kill.time for node in kill.fault.nodes)

@@ -88,24 +88,16 @@ def list_figures(s: Summary) -> Iterator[str]:
 
 
 def list_findings(s: Summary) -> list[str]:
-    """Returns the sentences below the verdict: the fixes, the figures, the situations that were reached, and the self-test."""
+    """Returns the sentences below the verdict: the fixes, the figures, and the self-test."""
     return [
         *(f"Fixed and closed: {each}" for each in list_fixes(s)),
         *list_figures(s),
-        *_describe_situations(s),
         *list_self_tests(s),
     ]
 
 
 def list_fixes(s: Summary) -> list[str]:
     return [f"{each.entry} ({printable(each.proof)})." for each in s.fixes]
-
-
-def _describe_situations(s: Summary) -> Iterator[str]:
-    if counts := s.coverage[coverage.SITUATION]:
-        never = [name for name, times in counts.items() if not times]
-        rest = f" Not reached: {'; '.join(never)}." if never else ""
-        yield f"Situations: reached {len(counts) - len(never)} of {len(counts)}.{rest}"
 
 
 def list_self_tests(s: Summary) -> list[str]:

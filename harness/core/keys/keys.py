@@ -17,7 +17,7 @@ from sunder.harness.core.spec.live_judging import USUAL_RATE_MAX, is_long
 from sunder.harness.core.spec.parts import Replication
 from sunder.history.generator import SECOND, Ask, Generator
 from sunder.history.op import BACKUP, NEMESIS, Op, Process, is_auditor
-from sunder.history.own_keys import is_idle_key
+from sunder.history.own_keys import is_own_key
 from sunder.machine.draws import Draws
 from sunder.workloads.keys import Lifetime, generation_of, in_generation, list_keys, retire_keys
 from sunder.workloads.several import parts_of
@@ -134,7 +134,7 @@ class Keys:
         self.written_ns: dict[Any, int] = {}
         """When a write of each key last ended. Each round begins with an empty dict."""
         self.acknowledged = deque[Any](maxlen=ACKNOWLEDGED_KEYS)
-        """The keys of the latest acknowledged writes, apart from idle keys. The newest comes last."""
+        """The keys of the latest acknowledged writes. The newest comes last."""
         self.siblings: dict[Any, int] = {}
         """The number of values that auditors have found in this round, for each key that has several."""
         self.wanted: list[Any] = []
@@ -181,7 +181,7 @@ class Keys:
                 if event.type != "fail" and event.f not in self._reads:
                     for key in list_keys(outer) if outer.key is None else (outer.key,):
                         self.written_ns[key] = event.time
-                        if event.type == "ok" and not is_idle_key(key):
+                        if event.type == "ok":
                             self.acknowledged.append(key)
 
     def _note_other(self, event: Op) -> None:
@@ -230,7 +230,7 @@ class Keys:
     def _list_free(self, workload: Workload) -> list[Any]:
         writing = (op for op in self._running.values() if op.f not in self._reads)
         busy = {key for op in writing for key in list_keys(op)}
-        return [key for key in self._list_used(workload) if key not in busy and not is_idle_key(key)]
+        return [key for key in self._list_used(workload) if key not in busy]
 
     def _list_used(self, workload: Workload) -> list[Any]:
         return [key for key, f in self.used.items() if f in workload.operations]
@@ -251,7 +251,7 @@ class Keys:
         usual = workload.keys(test.workload_options)
         used = self._list_used(workload)
         if not (can_retire(workload) or chooses_keys or workload.has_transactions):
-            return [*usual, *filter(is_idle_key, used)]
+            return [*usual, *filter(is_own_key, used)]
         if workload.has_transactions or any(generation_of(key) is not None for key in used):
             usual = [] if used else usual
         return [*dict.fromkeys([*usual, *self._choose_final(used)])]

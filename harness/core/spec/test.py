@@ -294,7 +294,7 @@ class Test(Parameters):
 
     @property
     def periods_ns(self) -> tuple[int, ...]:
-        """The times that long absences and idle keys should outlast. Empty if the database has a leader."""
+        """The times that long absences should outlast. Empty if the database has a leader."""
         if not is_leaderless(self.database):
             return ()
         declared = (getattr(Timing.of(self.database), each) for each in PERIODS)

@@ -26,9 +26,7 @@ from sunder.history.generator import (
 from sunder.history.op import Op
 from sunder.workloads.several import parts_of
 
-from .key_lives import KeyLives
-
-Mix = Literal["all", "reads", "writes", "idle keys"]
+Mix = Literal["all", "reads", "writes"]
 MIXES: tuple[Mix, ...] = ("all", "reads", "writes", "writes")
 SKIPS_MAX = 4
 """Reads and writes take different code paths, so many bursts have only one of the two kinds.
@@ -64,10 +62,8 @@ class Request(NamedTuple):
 class Bursts:
     """Paces the operations of a generator that makes no pauses, and chooses their nodes. It is a generator itself."""
 
-    def __init__(
-        self, session: Session, operations: Generator, effects: Effects, keys: Keys, lives: KeyLives
-    ) -> None:
-        self._effects, self._keys, self._lives = effects, keys, lives
+    def __init__(self, session: Session, operations: Generator, effects: Effects, keys: Keys) -> None:
+        self._effects, self._keys = effects, keys
         self._session, self._operations, self._now_ns = session, operations, session.world.now_ns
         self.usual_gap_ns = int(SECOND / session.test.rate)
         """The mean time between requests at the rate of the test."""
@@ -169,10 +165,7 @@ class Bursts:
                 free |= sum([bit(each) for each in own if idle & bit(each)][: self._usual_clients])
         if not free:
             return None
-        if mix == "idle keys":
-            [node], write = nodes, self._take_operation(ctx, "writes")
-            ask, free = write and self._lives.move(write, node), free & -free  # only the first free client
-        elif ask is None:
+        if ask is None:
             ask = self._take_operation(ctx, mix)
         if ask is None or ask.thread is not None:
             return ask

@@ -1,7 +1,5 @@
 """How a dense round differs in real time and in the simulator. `DenseRound` itself suits real processes in simulated time."""
 
-from collections.abc import Collection
-
 from sunder.history.generator import NEVER
 from sunder.nemeses.schedule import TimedFault
 
@@ -33,12 +31,5 @@ class RealTimeRound(DenseRound):
 
 
 class SimulatorRound(DenseRound):
-    """A request costs far less than a fault here."""
-
-    lives_max, many_idle_keys_every = 400, 2
-
     async def _update_leader(self, step: TimedFault) -> None:
         """Asks nothing, because a schedule must repeat all messages of its run."""
-
-    async def _reconnect(self, nodes: Collection[str]) -> None:
-        """Clients keep no connections."""

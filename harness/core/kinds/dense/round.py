@@ -14,7 +14,6 @@ breaks or heals.
 
 import math
 from collections.abc import Callable, Collection
-from itertools import cycle
 
 from msgspec.structs import replace
 
@@ -38,11 +37,10 @@ from sunder.history.generator import (
     wait_until,
 )
 from sunder.history.op import MAINTENANCE, Op
-from sunder.nemeses.absences import NOTICE
 from sunder.nemeses.dense import PATIENCE, plan_last_crash
 from sunder.nemeses.draw import choose, log_uniform
 from sunder.nemeses.failpoint import AtFailpoint
-from sunder.nemeses.fault import FAMILY, STARTS, Disruption, FillDisk, Partition, Restart, Settle, keeps_away
+from sunder.nemeses.fault import FAMILY, Disruption, FillDisk, Partition, Restart, Settle, keeps_away
 from sunder.nemeses.membership import RingFault
 from sunder.nemeses.rotation import ARRIVAL, AT_ONCE
 from sunder.nemeses.schedule import TimedFault
@@ -50,7 +48,6 @@ from sunder.nemeses.target import LEADER, group_of, nodes_in
 from sunder.timeline.operations import MAY_CHANGE_NOTHING
 
 from .bursts import ANY_NODE, MIXES, Bursts, Request
-from .key_lives import CALM_WRITES, KeyLives, has_key_lives
 from .taps import Taps
 
 BURST, BURST_GAP_NS = (2, 7), (MS // 10, 2 * MS)
@@ -68,9 +65,6 @@ BACKLOG_EVERY, BACKLOG = 8, (4, 63)
 A node that has missed many writes catches up differently from one that has missed a few, for example from a snapshot.
 """
 
-IDLE_KEYS_EVERY = 2
-"""Without a leader, clients write idle keys after one step in this many, and after each that begins a long wait or ends a round."""
-
 POLLS_EVERY = 3
 """Clients poll a node after one in this many restarts. Nearly all polls fail, and each costs CPU."""
 
@@ -80,11 +74,6 @@ class DenseRound(Round):
 
     Most of these distances scale with the election timeout.
     """
-
-    lives_max = 64
-    """The most keys with a life. Each costs a few final reads on every node."""
-    many_idle_keys_every = BACKLOG_EVERY
-    """One in so many bursts to idle keys is large."""
 
     def __init__(self, session: Session, nemesis: Nemesis, keys: Keys, clients: Clients) -> None:
         super().__init__(session, nemesis, keys, clients)
@@ -98,11 +87,9 @@ class DenseRound(Round):
         """Whether clients send nothing during the faults of this round, because their requests could repair the damage."""
 
     async def start(self) -> None:
-        self._lives = KeyLives(self.session, self.lives_max)
         operations = self.make_operations(rate=math.inf)
-        self._bursts = Bursts(self.session, operations, self._effects, self.keys, self._lives)
+        self._bursts = Bursts(self.session, operations, self._effects, self.keys)
         self.clients.operations = self._bursts
-        self._has_key_lives = has_key_lives(self.session, self.keys)
 
     def add_sentinels(self, operations: Generator) -> Generator:
         return FrugalSentinels.around(operations, self.session, self.nemesis, self.keys)
@@ -112,12 +99,9 @@ class DenseRound(Round):
         return await self.clients.await_service()
 
     async def inject(self) -> bool:
-        if self.number == 1 and self._has_key_lives:
-            await self._begin_calmly()
         steps, settle = self.plan.next_round
         self._deadline_ns = self.find_deadline_ns()
         self._is_quiet = settle is not None and settle.fault == Settle(quiet=True)
-        await self._write_idle_keys(self.session.world.nodes, are_many=self.number == 1)
         sparse_gap_ns = self._draw("calm", self._election_ns // 2, 4 * self._election_ns)
         # The first step is due at once.
         self.plan.align(planned_ns=self.plan.remaining[0].time, run_ns=self.now_ns() + TICK_NS)
@@ -311,12 +295,6 @@ class DenseRound(Round):
         await self.clients.hand_to_nemesis(step)
         if isinstance(fault, Restart) and not self._is_quiet and self._is("polls-at-return", POLLS_EVERY):
             self._taps.poll_at_return(self._bursts, returning, len(self.plan.remaining))
-        gap_ns = self.plan.remaining[0].time - step.time if self.plan.remaining else 0
-        writes_idle_keys = self._is_time_for_idle_keys(gap_ns)
-        if writes_idle_keys and isinstance(fault, STARTS):
-            await self._await(lambda _: self.nemesis.lanes.is_last_step_done)
-            await self._reconnect(returning)
-            await self._write_idle_keys(returning)
         if not isinstance(fault, Disruption) or fault.family == MAINTENANCE:
             return
         self._flow_during(fault)
@@ -326,49 +304,6 @@ class DenseRound(Round):
         for node in self._effects.list_separated():
             if node not in separated and not self._is_quiet:
                 self._bursts.burst([Request(self.now_ns(), node, mix="writes")] * self._draw("left", *BURST))
-        if writes_idle_keys:
-            await self._write_idle_keys(
-                self._bursts.list_present(), are_many=gap_ns > NOTICE * self._election_ns
-            )
-
-    def _is_time_for_idle_keys(self, gap_ns: int) -> bool:
-        """Whether idle keys are written after a step. Never if the plan wants the next step at once."""
-        is_last = any(isinstance(each.fault, Settle) for each in self.plan.remaining[:1])
-        if not self._has_key_lives or self._is_quiet or not (is_last or gap_ns > max(BURST) * ANSWER_NS):
-            return False
-        return is_last or gap_ns >= self._election_ns or self._is("idle-keys", IDLE_KEYS_EVERY)
-
-    async def _reconnect(self, nodes: Collection[str]) -> None:
-        """Lets all clients of restarted nodes read, because the first request on an old connection fails.
-
-        Then reads once more, because after a crash of all nodes, writes wait for a successful read (sentinels.py).
-        """
-        clients = math.ceil(self.test.concurrency / len(self.session.world.nodes))
-        for count in (clients, 1):
-            reads = self._bursts.list_checks()[:1] * count
-            self._bursts.burst(Request(self.now_ns(), node, read) for node in nodes for read in reads)
-            await self._sleep_until(self.now_ns() + ANSWER_NS)
-
-    async def _begin_calmly(self) -> None:
-        """Lets the lives of keys begin without faults. The first burst of the round follows the last pause."""
-        for pause_ns in self._lives.list_calm_pauses():
-            self._bursts.flow(NEVER)
-            await self._send_to_idle_keys(self.session.world.nodes, CALM_WRITES)
-            await self._sleep_until(self.now_ns() + pause_ns + self._election_ns // 8)
-            self._lives.end_idle_times()
-
-    async def _write_idle_keys(self, nodes: Collection[str], *, are_many: bool = False) -> None:
-        """Sends a burst of writes to the keys whose lives are drawn, through these nodes in turn."""
-        if self._has_key_lives:
-            are_many = are_many or self._is("many-idle-keys", self.many_idle_keys_every)
-            await self._send_to_idle_keys(nodes, self._draw("idle-keys", *(BACKLOG if are_many else BURST)))
-
-    async def _send_to_idle_keys(self, nodes: Collection[str], count: int) -> None:
-        times = range(self.now_ns() + TICK_NS, NEVER, ANSWER_NS)[:count]
-        self._bursts.burst(
-            Request(at, node, mix="idle keys") for at, node in zip(times, cycle(nodes), strict=False)
-        )
-        await self._sleep_until(times[-1] + ANSWER_NS)
 
     def _flow_during(self, fault: Disruption) -> None:
         """Sets the flow of requests for the time until a fault has taken effect.

@@ -18,7 +18,6 @@ from sunder.harness.results.report.charts import life_diagram
 from sunder.history import capture
 from sunder.history.history import History, Operation
 from sunder.history.op import SETTLE, is_auditor
-from sunder.history.own_keys import is_idle_key
 from sunder.timeline.observations import find_primaries, stage
 
 SKEW = "- {at: 1s, fault: skew, offsets: {n1: 1ms}, for: 2s}\n"
@@ -203,9 +202,7 @@ def test_a_dense_run_reads_every_key_that_a_round_has_written_except_idle_ones()
     result = run(make_store("answers"), [sunder.nemeses.PAUSE], dense=True, time_seconds=3, keys=30)
     settle = next(op for op in result.history.nemesis if op.f == SETTLE)
     writes = [op for op in result.history.select("put", "delete") if op.index < settle.index]
-    written = {op.key for op in writes if not is_idle_key(op.key)} - {
-        op.key for op in writes if op.end > settle.index
-    }
+    written = {op.key for op in writes} - {op.key for op in writes if op.end > settle.index}
     audits = (op for op in result.history.select("get") if is_auditor(op.process) and op.index < settle.end)
     assert len(written) > 4 and written <= {op.key for op in audits}
 
