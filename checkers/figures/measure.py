@@ -77,7 +77,7 @@ def measure_convergence(history: History, verdicts: Verdicts) -> Figures:
         is_about_key = diverged.checker == "convergence" and diverged.key is not None
         time = refute(time, f"they differ on {diverged.key}" if is_about_key else "their digests differ")
     elif time and (reason := _find_doubt(time, verdicts)):
-        time = doubt(time, reason)
+        time = doubt(time, "the run stopped before its last checks" if history.is_stopped else reason)
     return Figures(convergence=time, diverged=diverged is not None, members=members or {})
 
 

@@ -70,8 +70,11 @@ def measure_job(job: Outcome) -> dict[str, float]:
 
     The heals of a job share the choices of its seed, so they count once, with their mean. Each counts for as long as it was
     followed. Otherwise, a change that makes heals so slow that the next fault interrupts them would look like a gain. In
-    an invalid job, replicas that never agreed do not count, because that failure has its own entry.
+    an invalid job, replicas that never agreed do not count, because that failure has its own entry. A job that stopped
+    at its first proof has no values, because most of them grow with its length.
     """
+    if job.is_partial:
+        return {}
     ignored = (
         (TimeOutcome.UNMEASURED, TimeOutcome.NEVER)
         if job.verdict is Valid.INVALID
@@ -105,6 +108,7 @@ def _sum_up_system(jobs: Sequence[Outcome]) -> Totals:
     return Totals(
         passed=sum(job.verdict is Valid.VALID for job in jobs),
         plain=sum(job.is_plain for job in jobs),
+        partial=sum(job.is_partial for job in jobs),
         writes=add_counts(job.writes for job in jobs),
         siblings=add_counts(job.siblings for job in jobs),
         reads=add_counts(job.reads for job in jobs),
@@ -147,6 +151,16 @@ def _sum_up_catchups(catchups: Sequence[float | None]) -> Convergence | None:
     times, never = [each for each in catchups if each is not None] or [0], catchups.count(None)
     outcome = TimeOutcome.NEVER if never else TimeOutcome.AGREED
     return Convergence(len(catchups), median(times), max(times), never, outcome=outcome) if catchups else None
+
+
+def describe_partial(totals: Totals) -> str:
+    """Says that the figures are partial, or returns "".
+
+    >>> describe_partial(Totals(partial=2))
+    'These figures are partial, because 2 jobs stopped at the first proof of a failure.'
+    """
+    stopped = f"{count(totals.partial, 'job')} stopped at the first proof of a failure"
+    return f"These figures are partial, because {stopped}." if totals.partial else ""
 
 
 def describe_exceptions(time: Convergence) -> list[str]:

@@ -172,6 +172,7 @@ class Job(Task, frozen=True, kw_only=True):
             last_words=_list_last_words(result),
             functions=result.recorded.functions,
             inputs=tuple(result.recorded.environment.get("inputs", ())),
+            is_partial=verdict is Valid.INVALID and result.history.is_stopped,
             outages=cost.down_seconds if cost else {},
             **_describe_figures(_select_figures(asked, s, result.figures)),
         )

@@ -158,6 +158,8 @@ class Outcome(Record, frozen=True, kw_only=True):
     siblings: SiblingCounts | None = None
     reads: ReadCounts | None = None
     hints_max: int | None = None
+    is_partial: bool = False
+    """Whether it stopped at its first proof, so that its figures cover only its beginning."""
 
     def list_related(self, failure: Failure) -> tuple[str, ...]:
         """Returns the symptoms of this job that probably have the cause of one of its failures, with its own."""
@@ -369,6 +371,8 @@ class Totals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The number of valid jobs."""
     plain: int = 0
     """The number of jobs that count for the rate of a failure."""
+    partial: int = 0
+    """The number of jobs that stopped at their first proof."""
     writes: WriteCounts | None = None
     siblings: SiblingCounts | None = None
     reads: ReadCounts | None = None

@@ -192,7 +192,7 @@ class _Search:
 
     def _make_settings(self, job: int) -> Settings:
         turn, place = divmod(job, len(self.settings))
-        settings = self.settings[place]
+        settings = replace(self.settings[place], fail_fast=False, go_on_after=())  # all of a job is measured
         return replace(settings, seed=((settings.seed or 0) + (1 + turn) * SEEDS_APART) % SEED_MAX)
 
     def _measure(self, commit: str, jobs: Iterable[int]) -> dict[int, float]:

@@ -52,6 +52,7 @@ class PrefixJudge:
         self._screening, self._screened = Screening(growth), 0
         self._due_events = self._due_ns = 0.0
         """When the checkers that need the whole history run again."""
+        self._early_checkers = _list_early_checkers()
         self._suspects: set[type[Checker]] = set()
         """The checkers with an anomaly that is not final yet."""
 
@@ -62,23 +63,32 @@ class PrefixJudge:
         if self._wanted is not None and not self._wanted and question != "any anomaly":
             return Findings()
         self._read_new_events()
-        of_nodes = [each for each in self._checkers if each.reports(Category.CRASH, Category.ALARM)]
-        others = self._choose_due() if question == "anomaly" else self._checkers
-        if not others:
+        due = self._choose_due() if question == "anomaly" else self._early_checkers
+        if not due:
             return Findings()
         history = History(self._header, self._events)
-        found = [] if question == "anomaly" else [*_check(history, of_nodes)]
+        checkers = [each for each in due if self._applies(each, history)]
+        of_nodes = [each for each in checkers if question != "anomaly" and _judges_nodes(each)]
+        found = [*_check(history, of_nodes)]
         if question != "nodes":
-            left = [each for each in others if question == "anomaly" or each not in of_nodes]
-            found += self._judge_answers(history, left, question)
+            found += self._judge_answers(
+                history, [each for each in checkers if each not in of_nodes], question
+            )
+        return Findings(next(self._list_proved(history, found, question), ""))
+
+    def _list_proved(self, history: History, found: Sequence[Verdict], question: Question) -> Iterator[str]:
+        """Yields the fingerprints of the failures at which the run may stop."""
         if not any(each.valid is Valid.INVALID for each in found):
-            return Findings()
-        checks = verdicts.conclude(history, found).checks
+            return
+        system, checks = self._header.system, verdicts.conclude(history, found).checks
         if question != "any anomaly":
             checks = [each for verdict in checks if (each := self._keep_final(history, verdict))]
-        failures = list_failures(self._header.system, checks)
-        counted = (each for each in failures if question == "any anomaly" or self._counts(each))
-        return Findings(next((each.fingerprint for each in counted), ""))
+        failures = [
+            each for each in list_failures(system, checks) if question == "any anomaly" or self._counts(each)
+        ]
+        # Another checker may take the proof away, for example because the cluster has not formed.
+        if failures and verdicts.judge(history, witnesses=False).verdict is Valid.INVALID:
+            yield from (each.fingerprint for each in failures)
 
     def _counts(self, failure: Failure) -> bool:
         return not failure.is_named(self._ignored) if self._wanted is None else failure.is_named(self._wanted)
@@ -88,12 +98,15 @@ class PrefixJudge:
         return decode_header(self.read_text().partition(b"\n")[0])
 
     @cached_property
-    def _checkers(self) -> list[type[Checker]]:
-        """Those that count, and that can prove anything before the end."""
+    def _counted(self) -> set[str]:
+        """The checkers of the obligations that are not waived."""
         header = self._header
-        names = (checker_of(name) for name in header.obligations if waiver_of(name, header.waived) is None)
-        counted = (CHECKERS[name] for name in dict.fromkeys(names) if name in CHECKERS)
-        return [each for each in counted if can_judge_early(each, "") or each.early_kinds or each.watches]
+        return {checker_of(name) for name in header.obligations if waiver_of(name, header.waived) is None}
+
+    def _applies(self, checker: type[Checker], history: History) -> bool:
+        """Whether a checker counts. It may add its own obligation when it notices something."""
+        may_add = not self._header.checkers and checker.name not in self._header.waived
+        return checker.name in self._counted or (may_add and checker.notices(history))
 
     def _read_new_events(self) -> None:
         text = self.read_text()
@@ -115,9 +128,10 @@ class PrefixJudge:
                 return True
             if not _judges_single_keys(checker):
                 return has_grown
-            return bool(part.events) and run_checker(checker.name, part).valid in SUSPICIOUS
+            is_screened = bool(part.events) and self._applies(checker, part)
+            return is_screened and run_checker(checker.name, part).valid in SUSPICIOUS
 
-        return [*filter(is_due, self._checkers)]
+        return [*filter(is_due, self._early_checkers)]
 
     def _judge_answers(
         self, history: History, checkers: Sequence[type[Checker]], question: Question
@@ -164,11 +178,21 @@ class PrefixJudge:
 
 def can_judge_early(checker: type[Checker], kind: str) -> bool:
     """Whether a PrefixJudge reports the anomalies of this checker and kind."""
-    return (
-        checker.reports(Category.CRASH, Category.ALARM)
-        or checker.proves_early()
-        or kind in checker.early_kinds
-    )
+    return _judges_nodes(checker) or checker.proves_early() or kind in checker.early_kinds
+
+
+def _list_early_checkers() -> list[type[Checker]]:
+    """Returns the checkers that can prove anything before the end of a run."""
+    every = CHECKERS.values()
+    return [
+        each
+        for each in every
+        if each.proves_early() or each.early_kinds or each.watches or _judges_nodes(each)
+    ]
+
+
+def _judges_nodes(checker: type[Checker]) -> bool:
+    return checker.reports(Category.CRASH, Category.ALARM)
 
 
 def _judges_single_keys(checker: type[Checker]) -> bool:

@@ -6,6 +6,7 @@ from sunder.checkers.health.agreement import Time, TimeOutcome
 from sunder.harness.common.wording import format_seconds
 
 LOST, SIBLINGS, CONVERGENCE = "lost writes", "unresolved siblings", "convergence"
+PARTIAL = "partial, because the run stopped before its final reads"
 NO_ANSWERS = "unknown, because no answer could be judged"
 
 

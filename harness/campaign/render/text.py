@@ -10,7 +10,7 @@ from sunder.checkers.verdict import Valid
 from sunder.harness.campaign import coverage, workarounds
 from sunder.harness.campaign.catches import Catches
 from sunder.harness.campaign.entries import GREEN_JOBS_MIN, Entry, Part, Run
-from sunder.harness.campaign.figures import describe_exceptions
+from sunder.harness.campaign.figures import describe_exceptions, describe_partial
 from sunder.harness.campaign.goals import NAMED_MAX
 from sunder.harness.campaign.records import AVOIDED, Sighting
 from sunder.harness.campaign.render import regressions
@@ -84,7 +84,8 @@ def list_figures(s: Summary) -> Iterator[str]:
             found["stale reads"] = figures.describe_reads(totals.reads)
         if found:
             said = "; ".join(f"{name}: {value}" for name, value in found.items())
-            yield f"{system}: {said}." if len(s.figures) > 1 else f"{capitalize(said)}."
+            said = f"{system}: {said}." if len(s.figures) > 1 else f"{capitalize(said)}."
+            yield f"{said} {describe_partial(totals)}".rstrip()
 
 
 def list_findings(s: Summary) -> list[str]:

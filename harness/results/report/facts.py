@@ -14,7 +14,7 @@ from sunder.harness.judging import run_files
 from sunder.harness.judging.file_system import describe_file_system
 from sunder.harness.judging.result import Result
 from sunder.harness.judging.summary import Fact, group_obligations, list_limits, list_scope, select_facts
-from sunder.harness.results.figures import describe_figures, describe_lag
+from sunder.harness.results.figures import PARTIAL, describe_figures, describe_lag
 from sunder.harness.results.report import agreement, costs
 from sunder.history import capture, plural
 from sunder.history.controls import list_controls
@@ -30,7 +30,8 @@ DATA = "data"
 
 def list_main(result: Result) -> list[Fact]:
     """Returns the few facts that every reader needs, the most important first."""
-    data = DATA, "; ".join(f"{name}: {value}" for name, value in describe_figures(result.figures).items())
+    said = "; ".join(f"{name}: {value}" for name, value in describe_figures(result.figures).items())
+    data = DATA, f"{said}; these figures are {PARTIAL}" if said and result.history.is_stopped else said
     if result.verdict is Valid.INVALID:
         return select_facts([data, *(("clue", text) for text in list_clues(result))])
     limits = list_limits(result, result.history)

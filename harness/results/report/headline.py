@@ -12,6 +12,7 @@ from sunder.harness.common.wording import cut, format_seconds, integer, join_wit
 from sunder.harness.config.registry import find_world
 from sunder.harness.explain.run.run_data import RunData
 from sunder.harness.judging.result import Result
+from sunder.harness.results.figures import PARTIAL
 from sunder.harness.results.report import campaign_link, tiles
 from sunder.harness.results.report.facts import DATA, list_main
 from sunder.harness.results.report.markup import Markup, el
@@ -42,6 +43,7 @@ def render(result: Result, run: RunData, worst: Anomaly | None, environment: Map
         headline = _describe_survival(run) + headline[passed.end() :]
     else:
         headline = _capitalize(headline)
+    figures = [*_list_tiles(result)]
     return verdict_section(
         result.verdict,
         result.verdict.replace("-", " "),
@@ -50,7 +52,10 @@ def render(result: Result, run: RunData, worst: Anomaly | None, environment: Map
         el("h1", format_message(headline) or "No reason was given"),
         el("p", el("b", f"{sabotage}."), class_="notice") if sabotage else None,
         el("p", el("b", "Broken guarantee: "), f"{claim}.") if claim else None,
-        tiles.draw_tiles(_list_tiles(result), is_small=bool(worst)),
+        tiles.draw_tiles(figures, is_small=bool(worst)),
+        el("p", f"These figures are {PARTIAL}.", class_="hint")
+        if figures and run.history.is_stopped
+        else None,
         None if worst else format_facts(each for each in list_main(result) if each[0] != DATA),
     )
 

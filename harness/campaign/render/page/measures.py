@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 
 from sunder.checkers.health.agreement import TimeOutcome
 from sunder.checkers.verdict import Valid
-from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE, describe_exceptions
+from sunder.harness.campaign.figures import CONVERGENCE, OUTAGE, describe_exceptions, describe_partial
 from sunder.harness.campaign.records import Totals
 from sunder.harness.campaign.render.page.anchors import link_job, locate_jobs
 from sunder.harness.campaign.triage import Longest, Summary
@@ -61,6 +61,8 @@ def _render_system(system: str, s: Summary) -> Iterator[Markup]:
         yield el("h3", system)
     if tiles:
         yield draw_tiles(tiles)
+    if tiles and (partial := describe_partial(s.figures[system])):
+        yield el("p", partial, class_="hint")
     if tiles and any(run.job.key not in jobs for each in failures for run in each.all_runs):
         yield el(
             "p",
