@@ -55,6 +55,21 @@ class DurabilityGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=Tru
     pw: Replicas = 0
 
 
+REPLICATION = "replication"
+"""The entry of the guarantees that the checkers of single replicas share. By itself, it adds no obligation."""
+
+
+class ReplicationGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    durable: bool = False
+    """Whether a value survives a crash of its node, once the node has shown it for a second."""
+    copies: Replicas = 0
+    """How many nodes store a write when it is acknowledged. 0 if that is unknown."""
+    strict: bool = False
+    """Whether these nodes are replicas of the key, and show the write at once. If they are `durable`, they have synced it."""
+    grace_seconds: Annotated[float, msgspec.Meta(gt=0)] | None = None
+    """The age at which tombstones may be removed."""
+
+
 class BankGuarantee(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     total: int | None = None
     negative: bool = False

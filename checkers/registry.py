@@ -11,7 +11,7 @@ from sunder.registry import Registry
 
 BUILT_IN = """
     dynamo.lost_writes dynamo.durability dynamo.restarts collections.set_full collections.cart
-    dynamo.siblings dynamo.resurrection dynamo.convergence
+    dynamo.siblings dynamo.resurrection dynamo.replicas dynamo.copies dynamo.convergence
     registers.sessions registers.causal registers.sequential registers.linearizability
     collections.counter transactions.isolation:transactions transactions.bank
     collections.queue collections.partitioned_log registers.watch registers.lock transactions.write_skew

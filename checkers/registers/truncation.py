@@ -33,7 +33,11 @@ class Truncation:
 
     def explains(self, id: Any, answer: Operation) -> bool:
         """Whether the entry of a value may have been dropped before an answer, as one of the oldest in a full clock."""
-        if not self._graph.is_truncated_for(answer) or id not in self._graph.puts:
+        return self._graph.is_truncated_for(answer) and self.may_have_dropped(id, answer)
+
+    def may_have_dropped(self, id: Any, answer: Operation) -> bool:
+        """The same for an answer that does not say whether the clock is truncated."""
+        if id not in self._graph.puts:
             return False
         later = bisect_left(self._starts, answer.end) - bisect_left(
             self._starts, self._graph.puts[id].index + 1

@@ -133,7 +133,7 @@ def _result_text(op: Operation, key: Any, format_ids: FormatIds) -> str:  # noqa
             if returned == ([op.invoke.value] if op.f == "put" else []):
                 return "ok"
             return f"ok, key now holds {format_ids(op.key, returned)}{' as siblings' if len(returned) > 1 else ''}"
-        case "replica":
+        case "replica" | "stored":
             tombstone = " and a tombstone" if key in (op.meta.get("deleted") or ()) else ""
             return f"{key}: {format_ids(key, answer.get(key) or ())}{tombstone}"
         case "hints" if key is None:

@@ -4,6 +4,7 @@ import msgspec
 
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.cluster.cluster import RunningCluster
+from sunder.harness.core.replicas.replication import declare_replication
 from sunder.harness.core.spec import guarantees
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.guarantees import Checks
@@ -36,6 +37,7 @@ def make_header(cluster: RunningCluster) -> Header:
         others=test.world.name_other_services(test.database) or msgspec.UNSET,
         guarantees=guaranteed
         | ({"outages": {"seconds_max": limit}} if limit else {})
+        | declare_replication(test.database)
         | ({"preload": True} if test.preload_mb else {})
         | ({"resources": msgspec.to_builtins(test.limits)} if test.limits.by_resource() else {}),
         families=tuple(supports),

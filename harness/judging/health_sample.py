@@ -39,7 +39,7 @@ It also keeps every operation that takes longer than this, and those before and 
 clients would seem to have stopped sending, which ends an outage.
 """
 
-FREQUENT = frozenset({"hints", "digest"})
+FREQUENT = frozenset({"hints", "digest", "stored"})
 FREQUENT_MAX = 4_000
 """An inspector makes these observations several times a second. Before the heal, only the latest events are kept."""
 

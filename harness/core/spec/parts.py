@@ -163,9 +163,11 @@ class Replication(Part):
     """The number of nodes that store each key. None if every node has every key."""
     copies_min: int = 2
     """The minimum number of nodes that store an acknowledged write. Destructive faults hit fewer nodes than this."""
+    strict_quorums: bool = False
+    """Whether `read_replica` shows a write on `copies_min` of the key's own replicas as soon as it is acknowledged, so that
+    no hint counts. With `durable_replicas`, they have also synced it. sunder then counts the copies."""
     durable_replicas: bool = False
-    """Whether a value survives every crash of a node, once `read_replica` has shown it there for a second. sunder then
-    reads each node after its restart."""
+    """Whether a value survives every crash of a node, once `read_replica` has shown it there for a second."""
     converges: bool = False
     """Whether the replicas become equal without reads, so that the inspector can wait for this between faults."""
 

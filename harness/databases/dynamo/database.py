@@ -90,6 +90,11 @@ class DynamoReplication(Replication):
     def copies_min(self) -> int:  # pyright: ignore[reportIncompatibleVariableOverride] # it depends on the test
         return self.database.settings.copies_min(self.database.test)
 
+    @property
+    def strict_quorums(self) -> bool:  # pyright: ignore[reportIncompatibleVariableOverride] # it depends on the test
+        o = self.database.settings
+        return not (o.sloppy and o.hinted_handoff) or o.pw >= o.w or o.n == self.database.test.world.nodes
+
 
 class DynamoDiagnostics(Diagnostics):
     def decode(self, content: bytes) -> str | None:

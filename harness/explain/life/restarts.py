@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
-from sunder.checkers.dynamo.restarts import SYNC_NS
+from sunder.checkers.dynamo.sightings import SETTLE_NS
 from sunder.harness.common.wording import clock
 from sunder.harness.explain.life import saving
 from sunder.harness.explain.life.mistake import Mistake, Place
@@ -27,7 +27,7 @@ def find_crash(faults: Sequence[FaultSpan], moment: Moment) -> FaultSpan | None:
 def may_lose(trail: Trail, loss: Moment, crash: FaultSpan, faults: Sequence[FaultSpan]) -> bool:
     """Whether a crash explains a loss: the node's copy may not have been durable yet, or a fault has damaged its files."""
     gain = next(e for e in trail.moments[loss.place :: -1] if e.node == loss.node and trail.is_gain(e))
-    durable_ns = gain.at_ns + SYNC_NS
+    durable_ns = gain.at_ns + SETTLE_NS
     if gain.kind == "disk write":  # only a power loss destroys what a process has written
         has_cut = any(e.cuts_power and e.start_ns <= loss.at_ns for e in _list_since(faults, gain))
         durable_ns = saving.follow(trail.lanes, gain).synced_ns if has_cut else 0

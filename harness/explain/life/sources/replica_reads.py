@@ -6,13 +6,12 @@ from typing import Any
 
 import msgspec
 
-from sunder.checkers.dynamo.restarts import OBSERVATION as STORED
 from sunder.harness.common.wording import items
 from sunder.harness.explain.life.replica_lanes import Moment, Record, Version
 from sunder.history.capture import Event
 from sunder.history.history import History, Operation
 from sunder.history.values import as_mapping
-from sunder.timeline.observations import find_primaries
+from sunder.timeline.observations import STORED, find_primaries
 
 _decode = msgspec.json.Decoder(tuple[list[int | str], bool]).decode
 

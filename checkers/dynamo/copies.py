@@ -1,0 +1,190 @@
+"""Checks that each acknowledged write has as many copies as the database declares, from its acknowledgement on.
+
+A repair soon spreads a write that only one node holds. But until then, the loss of that node would lose it.
+
+The checker counts the replicas that certainly lack a write. All others count as copies, also those that were not read or
+were wiped. A replica must never forget, so the sightings need not be simultaneous.
+
+Other nodes may hold copies as hints, which nobody can see. So a key is judged only if all nodes are its replicas, or if
+the quorums are strict. Without strict quorums, a node may also apply a write some time after it has confirmed it. Its lack
+then counts only if it was cut off from the write, or has had a calm second.
+"""
+
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from operator import attrgetter
+from typing import NamedTuple
+
+from sunder.checkers.dynamo.holdings import Holdings, holdings_of
+from sunder.checkers.dynamo.sightings import SETTLE_NS, SPARES_SYNCS, ReplicaChecker, Sighting, Sightings
+from sunder.checkers.guarantees import REPLICATION
+from sunder.checkers.kinds import Category, Kind
+from sunder.checkers.registers.overwrites import write_text
+from sunder.checkers.registers.version_graph import version_graphs
+from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, ids
+from sunder.history import plural
+from sunder.history.history import History, Operation, get_guarantee_options
+from sunder.nemeses.harm import TAKES_AWAY, TO_CLIENTS, Harm
+from sunder.timeline.episodes import Episode, Span, timeline_of
+from sunder.timeline.observations import STORED
+from sunder.timeline.steps import list_links
+
+WRITES_MAX = 8
+"""A sighting is searched for this many of the latest writes before it."""
+
+STOPPING = ("kill", "power-loss", "pause")
+"""The faults after which a node certainly does nothing."""
+
+
+class _Lack(NamedTuple):
+    """The proof that a replica lacks a write: a sighting, a fault, or both."""
+
+    seen: Sighting | None
+    absence: Episode | None
+    """The fault that kept the write from the node."""
+    crash: Episode | None = None
+    """A crash of the node between the write and the sighting."""
+
+
+class Copies(ReplicaChecker):
+    name = "copies"
+    claim = "each acknowledged write has the declared number of copies"
+    rank = (Kind("too-few-copies", "Too few copies", Category.DIVERGENCE),)
+
+    @classmethod
+    def notices(cls, history: History) -> bool:
+        is_declared = get_guarantee_options(history, REPLICATION).get("copies")
+        return bool(is_declared and history.select_observations(STORED))
+
+    def check(self, history: History) -> Verdict:
+        sightings, graphs, header = history.once(Sightings), version_graphs(history), history.header
+        guarantee, everyone = sightings.guarantee, {*header.nodes} - {*header.supporting}
+        found, judged = Findings(self), list[str]()
+        for key, own in sightings.of_key.items() if guarantee.copies else ():
+            replicas = sightings.replicas.get(key, ())
+            if not replicas or not (guarantee.strict or everyone <= {*replicas}):
+                continue
+            count, owed = (
+                _Count(history, holdings_of(history, graphs[key])),
+                min(guarantee.copies, len(replicas)),
+            )
+            for write, later in count.group_by_write(own):
+                judged += {each.node for each in later}
+                lacks = count.find_lacks(write, replicas, later)
+                if len(replicas) - len(lacks) < owed:
+                    holders = [node for node in replicas if node not in lacks]
+                    found.add(
+                        "too-few-copies", [write.index], count.explain, write, owed, holders, lacks, key=key
+                    )
+        nothing = "no write was read on replicas that must hold a declared number of its copies"
+        return self.conclude(history, found, judged, nothing)
+
+
+class _Count:
+    """Counts the copies of the writes of one key."""
+
+    def __init__(self, history: History, holdings: Holdings) -> None:
+        self._history, self._holdings, self._sightings = history, holdings, history.once(Sightings)
+
+    def group_by_write(self, sightings: Sequence[Sighting]) -> Iterator[tuple[Operation, list[Sighting]]]:
+        """Yields acknowledged writes with sightings after them. A write with its own quorum owes another number."""
+        graph = self._holdings.graph
+        writes = (*graph.acknowledged.values(), *(each for each in graph.deletes if each.type == "ok"))
+        usual = sorted(
+            (e for e in writes if e.invoke.meta.keys().isdisjoint(("w", "pw"))), key=attrgetter("end")
+        )
+        later = defaultdict[int, list[Sighting]](list)
+        for seen in sightings:
+            ended = bisect_right(usual, seen.began_ns, key=attrgetter("end_ns"))
+            for at in range(max(0, ended - WRITES_MAX), ended):
+                later[at].append(seen)
+        return ((usual[at], own) for at, own in later.items())
+
+    def find_lacks(
+        self, write: Operation, replicas: Sequence[str], later: Sequence[Sighting]
+    ) -> dict[str, _Lack]:
+        lacks = {node: _Lack(None, stop) for node in replicas if (stop := self._find_stop(write, node))}
+        for seen in later:
+            if (
+                seen.node not in lacks
+                and self._holdings.lacks(write, seen)
+                and (lack := self._prove(write, seen))
+            ):
+                lacks[seen.node] = lack
+        return {node: lacks[node] for node in replicas if node in lacks}
+
+    def _prove(self, write: Operation, seen: Sighting) -> _Lack | None:
+        """Returns the proof, unless the node may have held a copy that this sighting does not show."""
+        sightings, span = self._sightings, Span(write.invoke.time, seen.end_ns)
+        crash, cut = sightings.find_crash(seen.node, span), self._find_cut(write, seen.node)
+        if sightings.may_be_reset(seen.node, span) or (crash and not sightings.guarantee.durable):
+            return None
+        is_due = sightings.guarantee.strict or cut or self._has_settled(write, seen)
+        return _Lack(seen, cut, crash) if is_due else None
+
+    def _has_settled(self, write: Operation, seen: Sighting) -> bool:
+        """Whether the node had a calm second after the write. A new fault on any node may hold back the news of a commit."""
+        calm = Span(write.invoke.time, write.end_ns + SETTLE_NS)
+        if seen.began_ns < calm.end_ns or self._sightings.list_episodes(
+            seen.node, ~SPARES_SYNCS | Harm.LOSSY, calm
+        ):
+            return False
+        episodes = (
+            each for each in timeline_of(self._history).episodes if each.harm & ~(Harm.CLOCK | TO_CLIENTS)
+        )
+        beginnings = (Span(e.possible.begin_ns, min(e.cause.end_ns, e.possible.end_ns)) for e in episodes)
+        return not any(map(calm.overlaps, beginnings))
+
+    def _list_lasting(self, write: Operation, node: str) -> Iterator[Episode]:
+        """Yields the faults that certainly kept a node away for as long as a write lasted."""
+        span = Span(write.invoke.time, write.end_ns)
+        for each in self._sightings.list_episodes(node, TAKES_AWAY, span):
+            if each.certain and each.cause.end_ns <= span.begin_ns and span.end_ns < each.certain.end_ns:
+                yield each
+
+    def _find_stop(self, write: Operation, node: str) -> Episode | None:
+        if self._history.header.restarts_nodes or node == write.node:
+            return None
+        return next((each for each in self._list_lasting(write, node) if each.cause.f in STOPPING), None)
+
+    def _find_cut(self, write: Operation, node: str) -> Episode | None:
+        """Returns the partition that left no path from the write's coordinator to a node.
+
+        It is no proof without a sighting, because a client may send a write to several nodes.
+        """
+        for each in (
+            each for each in self._list_lasting(write, node) if each.cause.f == "partition" and write.node
+        ):
+            blocked, reached = {*list_links(each.cause)}, [str(write.node)]
+            for source in reached:
+                others = (other for other in self._history.header.nodes if other not in reached)
+                reached += [other for other in others if (source, other) not in blocked]
+            if node not in reached:
+                return each
+        return None
+
+    def explain(
+        self, write: Operation, owed: int, holders: Sequence[str], lacks: dict[str, _Lack]
+    ) -> Anomaly:
+        steps: list[Step] = [(write, f"acknowledged, so {plural.count(owed, 'replica')} must store it")]
+        context, causes = list[Step](), dict[str, None]()
+        for node, (seen, absence, crash) in lacks.items():
+            if seen:
+                steps.append((seen.probe, f"{node} stores {ids(seen.ids)}"))
+                older = self._holdings.find_older(write, seen)
+                steps += [(older, f"wrote {older.invoke.value}, which is older")] if older else []
+            if absence:
+                steps.append((absence.cause, f"kept the write from {node}"))
+                causes[f"during {absence}"] = None
+            elif crash:
+                context.append((crash.cause, f"ended the process of {node}"))
+                causes[f"after {crash}"] = None
+        through = f" by {write.node}" if write.node else ""
+        held = f"at most {', '.join(holders)} had it" if holders else "no replica had it"
+        when = f" {' and '.join(causes)}" if causes else ""
+        message = (
+            f"Too few copies: {write_text(write)} was acknowledged{through}, and needs "
+            f"{plural.count(owed, 'copy', 'copies')}, but {held}; {', '.join(lacks)} lacked it{when}"
+        )
+        return anomaly("too-few-copies", write.key, message, steps, context=context, node=write.node)
