@@ -172,8 +172,7 @@ class _Count:
         for node, (seen, absence, crash) in lacks.items():
             if seen:
                 steps.append((seen.probe, f"{node} stores {ids(seen.ids)}"))
-                older = self._holdings.find_older(write, seen)
-                steps += [(older, f"wrote {older.invoke.value}, which is older")] if older else []
+                steps += self._holdings.describe_older(self._holdings.find_older(write, seen))
             if absence:
                 steps.append((absence.cause, f"kept the write from {node}"))
                 causes[f"during {absence}"] = None

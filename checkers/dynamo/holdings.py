@@ -13,10 +13,11 @@ from functools import cached_property
 from typing import Any
 
 from sunder.checkers.dynamo.sightings import Sighting, Sightings
-from sunder.checkers.guarantees import SiblingGuarantee, guarantee_of
+from sunder.checkers.guarantees import REPLICATION, SiblingGuarantee, guarantee_of
 from sunder.checkers.registers.overwrites import IN_SESSIONS, UNORDERED, order_of
 from sunder.checkers.registers.truncation import Truncation
 from sunder.checkers.registers.version_graph import Graph
+from sunder.checkers.verdict import Step, is_guaranteed
 from sunder.history.history import NEVER, History, Operation
 from sunder.nemeses.harm import Harm
 from sunder.timeline.clocks import Clocks
@@ -38,8 +39,8 @@ class Holdings(ABC):
         """Whether the replica holds neither an acknowledged put or delete, nor anything that may have replaced it."""
 
     @abstractmethod
-    def find_older(self, write: Operation, seen: Sighting) -> Operation | None:
-        """Returns the put of a value that the replica holds, although it could not if it had ever had the write."""
+    def find_older(self, write: Operation, seen: Sighting) -> Any:
+        """Returns the id of a value that the replica could not hold if it had ever had the write, or None."""
 
     @abstractmethod
     def find_successor(self, id: Any, seen: Sighting, *, is_concurrent: bool) -> Operation | None:
@@ -48,6 +49,10 @@ class Holdings(ABC):
         In a plain register, the write must have begun after the put had ended, unless it `is_concurrent`. Two nodes
         may have given one put two timestamps, if the first was slow.
         """
+
+    def describe_older(self, id: Any) -> list[Step]:
+        """Returns the step of a witness for the result of `find_older`."""
+        return [(self.graph.puts[id], f"wrote {id}, which is older")] if id in self.graph.puts else []
 
     def may_return(self, id: Any, seen: Sighting) -> bool:
         """Whether a correct replica may hold a value again that it had given up."""
@@ -70,11 +75,10 @@ class SiblingHoldings(Holdings):
         is_lasting = write.f == "put" and graph.removals.get(id, NEVER) > seen.probe.end
         return is_lasting or self.find_older(write, seen) is not None
 
-    def find_older(self, write: Operation, seen: Sighting) -> Operation | None:
+    def find_older(self, write: Operation, seen: Sighting) -> Any:
         covered = self.graph.covers(write)
         others = self.graph.descent.find_missing(seen.ids, covered)
-        older = (id for id in seen.ids if id not in others and not self.may_return(id, seen))
-        return next(map(self.graph.puts.__getitem__, older), None)
+        return next((id for id in seen.ids if id not in others and not self.may_return(id, seen)), None)
 
     def find_successor(self, id: Any, seen: Sighting, *, is_concurrent: bool) -> Operation | None:
         write = self.graph.replacing_writes.get(id)
@@ -102,9 +106,10 @@ class PlainHoldings(Holdings):
         deletes = (each for each in reversed(self.graph.deletes) if each.index < seen.probe.end)
         return not self.graph.expiring and all(self._is_older(each, write) for each in deletes)
 
-    def find_older(self, write: Operation, seen: Sighting) -> Operation | None:
+    def find_older(self, write: Operation, seen: Sighting) -> Any:
         put = self.graph.acknowledged.get(seen.ids[0]) if len(seen.ids) == 1 else None
-        return put if put and self._is_older(put, write) and not self.may_return(seen.ids[0], seen) else None
+        is_older = put and self._is_older(put, write) and not self.may_return(seen.ids[0], seen)
+        return seen.ids[0] if is_older else None
 
     def find_successor(self, id: Any, seen: Sighting, *, is_concurrent: bool) -> Operation | None:
         graph = self.graph
@@ -117,6 +122,10 @@ class PlainHoldings(Holdings):
 
     def _is_older(self, earlier: Operation, later: Operation) -> bool:
         history = self._history
-        is_timed = history.once(order_of) not in (IN_SESSIONS, UNORDERED)
+        # Histories without this guarantee are from before sunder ordered sightings by time, and keep their verdicts.
+        is_timed = is_guaranteed(history, REPLICATION) and history.once(order_of) not in (
+            IN_SESSIONS,
+            UNORDERED,
+        )
         is_before = earlier.type == "ok" and earlier.end < later.index
         return is_timed and is_before and not history.once(Clocks).explain_misorder(earlier, later)

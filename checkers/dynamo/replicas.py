@@ -47,7 +47,7 @@ class Replicas(ReplicaChecker):
         kinds, found, judged = self._select_kinds(history), Findings(self), list[str]()
         setbacks, graphs = history.once(Setbacks), version_graphs(history)
         for each in setbacks.found[False]:
-            if (kind := "went-back" if each.older else "forgotten-write") in kinds:
+            if (kind := "forgotten-write" if each.older is None else "went-back") in kinds:
                 found.add(kind, [each.after.probe.index], setbacks.explain, kind, each, key=each.write.key)
         for key, own in history.once(Sightings).of_key.items() if kinds else ():
             holdings, looks = (

@@ -27,8 +27,8 @@ class Setback(NamedTuple):
     """An acknowledged write that the replica had in `before`, and lacks in `after`."""
     before: Sighting
     after: Sighting
-    older: Operation | None
-    """The put of the value to which it has gone back, if it has."""
+    older: Any
+    """The id of the value to which it has gone back, or None."""
     first: Sighting | None = None
     """A sighting of that value before the write, if the proof needs one."""
 
@@ -37,6 +37,7 @@ class Setbacks:
     """Get it with `history.once(Setbacks)`. Each attribute has two entries: True stands for comparisons across a restart."""
 
     def __init__(self, history: History) -> None:
+        self._history = history
         self._sightings = sightings = history.once(Sightings)
         self._is_durable = (
             sightings.guarantee.durable
@@ -97,9 +98,8 @@ class Setbacks:
         ]
         if first:
             steps.append((first.probe, f"{node} has the value to which it will return"))
-        if older:
-            steps.append((older, f"wrote {older.invoke.value}, which is older"))
-        fate = f"has gone back to {older.invoke.value}" if older else "lacks it"
+        steps += holdings_of(self._history, version_graphs(self._history)[write.key]).describe_older(older)
+        fate = "lacks it" if older is None else f"has gone back to {older}"
         fault = crash or self._find_fault(after)
         when = "after a restart" if has_restarted else "later, although it has not restarted"
         title = "Forgotten write" if kind == "forgotten-write" else "Replica went back"
@@ -130,9 +130,9 @@ def _find_return(
     holdings: Holdings, earlier: Sequence[Sighting], before: Sighting, after: Sighting, *, has_restarted: bool
 ) -> Setback | None:
     """Finds a value that the replica had given up. That proves a setback whatever the clocks say, also from a tombstone."""
-    for id in (id for id in after.ids if id not in before.ids and id in holdings.graph.puts):
+    for id in (id for id in after.ids if id not in before.ids):
         first = next((each for each in reversed(earlier) if id in each.ids and before.follows(each)), None)
         write = first and holdings.find_successor(id, before, is_concurrent=has_restarted)
         if write and not holdings.may_return(id, after):
-            return Setback(write, before, after, holdings.graph.puts[id], first)
+            return Setback(write, before, after, id, first)
     return None

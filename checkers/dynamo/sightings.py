@@ -109,7 +109,7 @@ class Sightings:
         """The observations at the end of a run may be recorded long after their reads, and omit empty keys."""
         history = self._history
         begun_ns = [
-            each.time for each in history.harness_events if (each.f, each.value) == ("phase", "final")
+            each.time for each in history.harness_events if (each.f, each.value) == ("phase", "recovery")
         ]
         if not begun_ns or REPLICATION not in history.header.guarantees:
             return
