@@ -5,9 +5,11 @@ A repair soon spreads a write that only one node holds. But until then, the loss
 The checker counts the replicas that certainly lack a write. All others count as copies, also those that were not read or
 were wiped. A replica must never forget, so the sightings need not be simultaneous.
 
-Other nodes may hold copies as hints, which nobody can see. So a key is judged only if all nodes are its replicas, or if
-the quorums are strict. Without strict quorums, a node may also apply a write some time after it has confirmed it. Its lack
-then counts only if it was cut off from the write, or has had a calm second.
+With strict quorums, each sighting counts. Otherwise, a node may hold a copy that no sighting shows: as a hint, or in a
+queue of writes that it has yet to apply. It then lacks a write only in these cases:
+
+- It was dead, paused, or cut off from the coordinator for as long as the write lasted.
+- All nodes are replicas of the key, so that none needs a hint, and it has had a calm second to apply the write.
 """
 
 from bisect import bisect_right
@@ -58,34 +60,31 @@ class Copies(ReplicaChecker):
         return bool(is_declared and history.select_observations(STORED))
 
     def check(self, history: History) -> Verdict:
-        sightings, graphs, header = history.once(Sightings), version_graphs(history), history.header
-        guarantee, everyone = sightings.guarantee, {*header.nodes} - {*header.supporting}
+        sightings, graphs = history.once(Sightings), version_graphs(history)
         found, judged = Findings(self), list[str]()
-        for key, own in sightings.of_key.items() if guarantee.copies else ():
-            replicas = sightings.replicas.get(key, ())
-            if not replicas or not (guarantee.strict or everyone <= {*replicas}):
+        for key, replicas in sightings.replicas.items() if sightings.guarantee.copies else ():
+            if key not in sightings.of_key:
                 continue
-            count, owed = (
-                _Count(history, holdings_of(history, graphs[key])),
-                min(guarantee.copies, len(replicas)),
-            )
-            for write, later in count.group_by_write(own):
+            count = _Count(history, holdings_of(history, graphs[key]), replicas)
+            for write, later in count.group_by_write(sightings.of_key[key]):
                 judged += {each.node for each in later}
-                lacks = count.find_lacks(write, replicas, later)
-                if len(replicas) - len(lacks) < owed:
-                    holders = [node for node in replicas if node not in lacks]
-                    found.add(
-                        "too-few-copies", [write.index], count.explain, write, owed, holders, lacks, key=key
-                    )
-        nothing = "no write was read on replicas that must hold a declared number of its copies"
-        return self.conclude(history, found, judged, nothing)
+                lacks = count.find_lacks(write, later)
+                if len(count.nodes) - len(lacks) < count.owed:
+                    found.add("too-few-copies", [write.index], count.explain, write, lacks, key=key)
+        return self.conclude(history, found, judged, "no replica was read after an acknowledged write")
 
 
 class _Count:
     """Counts the copies of the writes of one key."""
 
-    def __init__(self, history: History, holdings: Holdings) -> None:
+    def __init__(self, history: History, holdings: Holdings, replicas: Sequence[str]) -> None:
         self._history, self._holdings, self._sightings = history, holdings, history.once(Sightings)
+        header, guarantee = history.header, self._sightings.guarantee
+        others = [node for node in header.nodes if node not in (*replicas, *header.supporting)]
+        self._fallbacks = [] if guarantee.strict else others
+        self.nodes = [*replicas, *self._fallbacks]
+        """Those whose copies count."""
+        self.owed = min(guarantee.copies, len(replicas))
 
     def group_by_write(self, sightings: Sequence[Sighting]) -> Iterator[tuple[Operation, list[Sighting]]]:
         """Yields acknowledged writes with sightings after them. A write with its own quorum owes another number."""
@@ -101,18 +100,18 @@ class _Count:
                 later[at].append(seen)
         return ((usual[at], own) for at, own in later.items())
 
-    def find_lacks(
-        self, write: Operation, replicas: Sequence[str], later: Sequence[Sighting]
-    ) -> dict[str, _Lack]:
-        lacks = {node: _Lack(None, stop) for node in replicas if (stop := self._find_stop(write, node))}
-        for seen in later:
-            if (
-                seen.node not in lacks
-                and self._holdings.lacks(write, seen)
-                and (lack := self._prove(write, seen))
-            ):
+    def find_lacks(self, write: Operation, later: Sequence[Sighting]) -> dict[str, _Lack]:
+        """Returns the nodes that certainly had no copy."""
+        lacks = {node: _Lack(None, stop) for node in self.nodes if (stop := self._find_stop(write, node))}
+        for seen in (each for each in later if each.node not in lacks):
+            if self._holdings.lacks(write, seen) and (lack := self._prove(write, seen)):
                 lacks[seen.node] = lack
-        return {node: lacks[node] for node in replicas if node in lacks}
+        if any(
+            each.seen and each.absence for each in lacks.values()
+        ):  # so the client has not bypassed the partition
+            others = (node for node in self._fallbacks if node not in lacks)
+            lacks |= {node: _Lack(None, cut) for node in others if (cut := self._find_cut(write, node))}
+        return {node: lacks[node] for node in self.nodes if node in lacks}
 
     def _prove(self, write: Operation, seen: Sighting) -> _Lack | None:
         """Returns the proof, unless the node may have held a copy that this sighting does not show."""
@@ -120,7 +119,7 @@ class _Count:
         crash, cut = sightings.find_crash(seen.node, span), self._find_cut(write, seen.node)
         if sightings.may_be_reset(seen.node, span) or (crash and not sightings.guarantee.durable):
             return None
-        is_due = sightings.guarantee.strict or cut or self._has_settled(write, seen)
+        is_due = sightings.guarantee.strict or cut or (not self._fallbacks and self._has_settled(write, seen))
         return _Lack(seen, cut, crash) if is_due else None
 
     def _has_settled(self, write: Operation, seen: Sighting) -> bool:
@@ -164,10 +163,9 @@ class _Count:
                 return each
         return None
 
-    def explain(
-        self, write: Operation, owed: int, holders: Sequence[str], lacks: dict[str, _Lack]
-    ) -> Anomaly:
-        steps: list[Step] = [(write, f"acknowledged, so {plural.count(owed, 'replica')} must store it")]
+    def explain(self, write: Operation, lacks: dict[str, _Lack]) -> Anomaly:
+        owed, holders = self.owed, [node for node in self.nodes if node not in lacks]
+        steps: list[Step] = [(write, f"acknowledged, so {plural.count(owed, 'node')} must store it")]
         context, causes = list[Step](), dict[str, None]()
         for node, (seen, absence, crash) in lacks.items():
             if seen:
@@ -180,7 +178,7 @@ class _Count:
                 context.append((crash.cause, f"ended the process of {node}"))
                 causes[f"after {crash}"] = None
         through = f" by {write.node}" if write.node else ""
-        held = f"at most {', '.join(holders)} had it" if holders else "no replica had it"
+        held = f"at most {', '.join(holders)} had it" if holders else "no node had it"
         when = f" {' and '.join(causes)}" if causes else ""
         message = (
             f"Too few copies: {write_text(write)} was acknowledged{through}, and needs "
