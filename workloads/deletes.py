@@ -16,14 +16,19 @@ from sunder.workloads.workload import Declaration, Options, Requests, Workload
 
 TTL_SECONDS_MAX = 3
 
+BLIND = {"blind": True}
+"""The `meta` of a remove that does not read first. That read would repair the replicas, and fill the caches."""
+
 
 class _Invoker(ContextInvoker):
-    """Removes a key by reading it first and then deleting what it read."""
+    """Removes a key by reading it first and then deleting what it read. A blind remove only deletes."""
 
     def prepare(self, op: Op) -> Op:
         return StoreInvoker.prepare(self, op) if op.f == "remove" else super().prepare(op)
 
     async def invoke(self, op: Op, recorder: Recorder) -> Op:
+        if op.meta.get("blind") and not self._requests.contexts:
+            return await self._perform(op, recorder, self._context(op))
         return await (StoreInvoker if op.f == "remove" else ContextInvoker).invoke(self, op, recorder)
 
     async def _perform(self, op: Op, recorder: Recorder, read: Read) -> Op:
@@ -34,11 +39,18 @@ class _Invoker(ContextInvoker):
 
 class _Deletes(StoreWorkload, frozen=True, kw_only=True):
     campaign_weight = 2  # only it tests tombstones often
+    needs_context: bool = True
 
     def adapt(self, requests: Requests) -> Workload:
         # Later writes would hide a value that has come back, so keys retire. But a retired key must not change any more.
         expires = "ttl_seconds" in requests.keywords["put"]
-        return replace(self, generation_operations_max=0 if expires else 20_000)
+        return replace(
+            self, generation_operations_max=0 if expires else 20_000, needs_context=requests.contexts
+        )
+
+    def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
+        moved = super().move(write, key, deletes=deletes, back=back)
+        return replace(moved, meta=BLIND) if deletes and not self.needs_context else moved
 
     def find_problems(self, test: Any) -> Iterable[str]:
         requests: Requests = test.workload_options.requests
@@ -84,7 +96,7 @@ def deletes(ctx: Context, i: int, options: Options) -> Ask:
     """Many keys, deleted as often as written; one put in four expires, if values can. Finds deleted values that come back.
 
     Two operations in ten read, four write and four remove. The id of a value is the number of the operation that writes
-    it.
+    it. If the store needs no context, two removes in three do not read first, and no put does.
     """
     key = f"k{ctx.draw('key', i) % options.keys}"
     choice = ctx.draw("f", i) % 10
@@ -95,4 +107,5 @@ def deletes(ctx: Context, i: int, options: Options) -> Ask:
         if ctx.draw("ttl", i) % 4 == 0:
             meta["ttl_seconds"] = 1 + ctx.draw("ttl-seconds", i) % TTL_SECONDS_MAX
         return Ask("put", key, i + 1, meta=meta)
-    return Ask("remove", key, i + 1)
+    is_blind = not options.requests.contexts and ctx.draw("blind", i) % 3 > 0
+    return Ask("remove", key, i + 1, meta=BLIND if is_blind else {})
