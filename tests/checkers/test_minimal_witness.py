@@ -43,6 +43,8 @@ WHOLE = {
     "faults": "it never condemns",
     "invariants": "the simulator's record and the write prove it",
     "restarts": "the write and two observations prove it",
+    "replicas": "the writes and up to three observations prove it",
+    "copies": "the write, the fault and an observation of each node prove it",
     "crashes": "one or two observations prove it",
     "properties": "one or two answers prove it",
     "outages": "if clients are refused again and again, only the whole history proves it",
