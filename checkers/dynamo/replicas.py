@@ -5,6 +5,7 @@ replica fails too.
 """
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Any
 
 from sunder.checkers.dynamo.holdings import Holdings, SiblingHoldings, holdings_of
@@ -84,7 +85,9 @@ def _find_impossible(holdings: Holdings, seen: Sighting) -> Iterator[Anomaly]:
 
     for id in seen.ids:
         if (graph.puts[id].index if id in graph.puts else NEVER) > seen.probe.end:
-            yield describe("phantom", "Phantom value", f"no client had written {value_text(id)}")
+            yield describe(
+                "phantom", "Phantom value", f"no client had written {value_text(id)}", *islice(graph.puts, 1)
+            )
     if len(seen.ids) < 2 or not isinstance(holdings, SiblingHoldings):
         return
     for id in (id for id in dict.fromkeys(seen.ids) if seen.ids.count(id) > 1 and id in graph.puts):
