@@ -49,7 +49,7 @@ class _Deletes(StoreWorkload, frozen=True, kw_only=True):
         )
 
     def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
-        moved = super().move(write, key, deletes=deletes, back=back)
+        moved = StoreWorkload.move(self, write, key, deletes=deletes, back=back)
         return replace(moved, meta=BLIND) if deletes and not self.needs_context else moved
 
     def find_problems(self, test: Any) -> Iterable[str]:

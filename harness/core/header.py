@@ -4,11 +4,11 @@ import msgspec
 
 from sunder.harness.common.errors import NodeProblem, UsageError
 from sunder.harness.core.cluster.cluster import RunningCluster
-from sunder.harness.core.replicas.replication import declare_replication
 from sunder.harness.core.spec import guarantees
 from sunder.harness.core.spec.fault import CUSTOM_FAULTS
 from sunder.harness.core.spec.guarantees import Checks
 from sunder.harness.core.spec.parts import Replication
+from sunder.harness.core.spec.replication import declare_replication
 from sunder.harness.core.spec.running_world import Support
 from sunder.harness.judging.verdicts import with_checkers, with_obligations, with_waivers
 from sunder.history.op import Header
