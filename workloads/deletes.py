@@ -39,18 +39,11 @@ class _Invoker(ContextInvoker):
 
 class _Deletes(StoreWorkload, frozen=True, kw_only=True):
     campaign_weight = 2  # only it tests tombstones often
-    needs_context: bool = True
 
     def adapt(self, requests: Requests) -> Workload:
         # Later writes would hide a value that has come back, so keys retire. But a retired key must not change any more.
         expires = "ttl_seconds" in requests.keywords["put"]
-        return replace(
-            self, generation_operations_max=0 if expires else 20_000, needs_context=requests.contexts
-        )
-
-    def move(self, write: Ask, key: str, *, deletes: bool, back: int) -> Ask:
-        moved = StoreWorkload.move(self, write, key, deletes=deletes, back=back)
-        return replace(moved, meta=BLIND) if deletes and not self.needs_context else moved
+        return replace(self, generation_operations_max=0 if expires else 20_000)
 
     def find_problems(self, test: Any) -> Iterable[str]:
         requests: Requests = test.workload_options.requests
