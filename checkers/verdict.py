@@ -315,11 +315,6 @@ class Checker:
         return [cls.name]
 
     @classmethod
-    def may_notice(cls, header: Header) -> bool:
-        """Whether `notices` may become true in this run, so that it should be judged while the run lasts."""
-        return False
-
-    @classmethod
     def notices(cls, history: History) -> bool:
         """Whether it should run on this history, although neither the workload nor a guarantee asks for it."""
         return False

@@ -26,11 +26,10 @@ from sunder.checkers.registers.overwrites import write_text
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, ids
 from sunder.history import plural
-from sunder.history.history import History, Operation
-from sunder.history.op import Header
-from sunder.history.values import as_mapping
+from sunder.history.history import History, Operation, get_guarantee_options
 from sunder.nemeses.harm import TAKES_AWAY, TO_CLIENTS, Harm
 from sunder.timeline.episodes import Episode, Span, timeline_of
+from sunder.timeline.observations import STORED
 from sunder.timeline.steps import list_links
 
 WRITES_MAX = 8
@@ -56,8 +55,9 @@ class Copies(ReplicaChecker):
     rank = (Kind("too-few-copies", "Too few copies", Category.DIVERGENCE),)
 
     @classmethod
-    def may_notice(cls, header: Header) -> bool:
-        return bool(as_mapping(header.guarantees.get(REPLICATION)).get("copies"))
+    def notices(cls, history: History) -> bool:
+        is_declared = get_guarantee_options(history, REPLICATION).get("copies")
+        return bool(is_declared and history.select_observations(STORED))
 
     def check(self, history: History) -> Verdict:
         sightings, graphs = history.once(Sightings), version_graphs(history)

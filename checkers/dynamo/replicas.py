@@ -17,7 +17,6 @@ from sunder.checkers.registers.overwrites import UNORDERED, order_of
 from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, ids, is_guaranteed, value_text
 from sunder.history.history import NEVER, History
-from sunder.history.op import Header
 from sunder.timeline.observations import STORED
 
 RELATIVES = {
@@ -42,8 +41,8 @@ class Replicas(ReplicaChecker):
     )
 
     @classmethod
-    def may_notice(cls, header: Header) -> bool:
-        return REPLICATION in header.guarantees
+    def notices(cls, history: History) -> bool:
+        return is_guaranteed(history, REPLICATION) and bool(history.select_observations(STORED))
 
     def check(self, history: History) -> Verdict:
         kinds, found, judged = self._select_kinds(history), Findings(self), list[str]()

@@ -8,9 +8,7 @@ from sunder.checkers.dynamo.sightings import RESTART, ReplicaChecker
 from sunder.checkers.guarantees import REPLICATION
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.verdict import Findings, Verdict
-from sunder.history.history import History
-from sunder.history.op import Header
-from sunder.history.values import as_mapping
+from sunder.history.history import History, get_guarantee_options
 from sunder.timeline.observations import STORED
 
 
@@ -20,12 +18,9 @@ class Restarts(ReplicaChecker):
     rank = (Kind("forgotten-write", "Forgotten write", Category.DIVERGENCE),)
 
     @classmethod
-    def may_notice(cls, header: Header) -> bool:
-        return bool(as_mapping(header.guarantees.get(REPLICATION)).get("durable"))
-
-    @classmethod
     def notices(cls, history: History) -> bool:
-        return super().notices(history) or bool(history.select_observations(STORED, RESTART))
+        is_durable = get_guarantee_options(history, REPLICATION).get("durable")
+        return bool(history.select_observations(STORED, None if is_durable else RESTART))
 
     def check(self, history: History) -> Verdict:
         setbacks, found, kind = history.once(Setbacks), Findings(self), "forgotten-write"

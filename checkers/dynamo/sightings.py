@@ -158,10 +158,6 @@ class ReplicaChecker(Checker):
     also_reads = ("lost_writes", "siblings")
     needs_final_reads = False
 
-    @classmethod
-    def notices(cls, history: History) -> bool:
-        return cls.may_notice(history.header) and bool(history.select_observations(STORED))
-
     def conclude(self, history: History, found: Findings, judged: Iterable[str], nothing: str) -> Verdict:
         """`judged` has the node of each judged copy. `nothing` says why there may be none."""
         nodes = [*judged]
