@@ -21,7 +21,6 @@ from sunder.harness.config.registry import find_world
 from sunder.harness.config.settings import Settings
 from sunder.harness.config.variation import draw_settings, list_families
 from sunder.harness.core.spec.live_judging import is_judged_live, is_long
-from sunder.harness.reproduce.determinism import SAME
 from sunder.machine.draws import Draws
 
 SEEDS_APART = 1_000_000
@@ -61,11 +60,6 @@ class Planner:
         self._recent = defaultdict[str, deque[Outcome]](lambda: deque(maxlen=RECENT_JOBS))
         self._symptoms = defaultdict[str, set[str]](set)
         self._reached = defaultdict[str, set[str]](set)
-        self._repeating = set[tuple[str, str]]()
-        """The pairs of system and world, apart from the simulator, in which a second run has matched the first.
-
-        Their failures no longer run twice, because that costs too much.
-        """
         self._begun, self._ended = Counter[str](), Counter[str]()
         self._errors = defaultdict[object, deque[tuple[object, str]]](lambda: deque(maxlen=ERRORS_MAX))
         self._seconds = defaultdict[str, float](float)
@@ -152,8 +146,6 @@ class Planner:
             self._symptoms[s.system].update(failure.symptom for failure, _ in outcome.failures)
         if outcome.verdict is Valid.VALID and outcome.functions:
             self._reached[s.system].update(name for name, has_run in outcome.functions.items() if has_run)
-        if outcome.again == SAME and not find_world(s.world).simulated:
-            self._repeating.add((s.system, s.world))
         error = outcome.failures[0][0] if outcome.verdict is Valid.HARNESS_ERROR else None
         for group in self._list_groups(label):
             (last := self._errors[group]).append((error, label))
@@ -229,15 +221,14 @@ class Planner:
 
     def _make_job(self, label: str, drawn: Settings) -> Job:
         asked, world = self.configurations[label], find_world(drawn.world)
-        twice = () if (drawn.system, drawn.world) in self._repeating else (Valid.INVALID,)
-        if Draws(drawn.seed or 0).below(10_000, "again") < 10_000 * self.plan.file.again:
-            twice = (Valid.VALID, Valid.INVALID)
+        # A failure gets no second run of its own. Its history is proof enough, and shrinking repeats it anyway.
+        runs_twice = Draws(drawn.seed or 0).below(10_000, "again") < 10_000 * self.plan.file.again
         return Job(
             configuration=label,
             asked=asked,
             settings=drawn,
             traits=workarounds.list_traits(asked, drawn) if self.plan.shares or asked.vary else (),
-            runs_twice_if=twice,
+            runs_twice_if=(Valid.VALID, Valid.INVALID) if runs_twice else (),
             reached=frozenset(self._reached[drawn.system]) if world.records_functions else None,
         )
 
