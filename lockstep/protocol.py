@@ -12,7 +12,7 @@ REQUEST = 1000
 CONTROLLER, CONTROLLER_ADDRESS = "sunder-controller", "10.0.0.254"
 """The machine with this name is the controller's."""
 
-SCHEDULING = 5
+SCHEDULING = 6
 """Raise this number whenever a change of the supervisor gives seeds other runs. Saved runs and emitted tests record it."""
 
 BEGIN_NS = 2_000 * 10**9

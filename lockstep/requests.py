@@ -217,6 +217,10 @@ class Supervisor(Protocol):
         """Returns the TCP ports on which the node listens for other machines."""
         ...
 
+    def find_listener(self, node: str, port: int, callers: Sequence[str]) -> Listener | None:
+        """Returns None unless these machines could connect to a port now, without loss or further delay."""
+        ...
+
     def find_server(self, node: str, port: int) -> ServerInfo | None:
         """Returns the oldest process that listens on a port."""
         ...
@@ -321,6 +325,13 @@ class ServerInfo(NamedTuple):
     opener: int
     """The process that has opened the port."""
     parent_names: tuple[str, ...]
+
+
+class Listener(NamedTuple):
+    opener: int
+    """The process that has opened the port."""
+    exchanges: int
+    """Grows with each message from or to the callers, whatever its other end, and with each command on any node."""
 
 
 class FileInfo(NamedTuple):

@@ -72,6 +72,11 @@ class Links:
         link = source.name, target.name
         return link not in self.cut and link not in self.blocked and self._has_power(source, target)
 
+    def is_healthy(self, one: Node, other: Node) -> bool:
+        """Whether no fault affects either direction."""
+        links = (one, other), (other, one)
+        return all(self.carries(*link) and not self.find_impairment(*link) for link in links)
+
     def is_rejecting(self, source: Node, target: Node) -> bool:
         return (
             self._mode == "reject"
@@ -96,6 +101,8 @@ class Links:
     def send(self, source: Node, target: Node) -> int:
         """Notes that a program sends a message. Returns the time that it needs on a healthy link, in the present jitter."""
         delay_ns = self.draw_delay_ns(source, target)
+        source.messages += 1
+        target.messages += 1
         if source is target:
             return delay_ns
         link, now_ns = (source.name, target.name), self._scheduler.now_ns

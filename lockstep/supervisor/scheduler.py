@@ -82,6 +82,8 @@ class Node:
     """The threads by the ids that the node sees."""
     packets_sent: int = 0
     """The number of its attempts to connect or to send."""
+    messages: int = 0
+    """The number of messages from it and to it."""
     instant_ns: int = 0
     turns: int = 0
     """When its threads last ran, and how many turns they had then."""

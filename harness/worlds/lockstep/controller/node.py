@@ -18,7 +18,7 @@ from sunder.checkers.health.origins import FATAL_SIGNALS
 from sunder.harness.common.errors import NodeProblem
 from sunder.harness.core.logs.stack_traces import select_own
 from sunder.harness.core.spec.running_world import Reply, State
-from sunder.harness.worlds.lockstep.blueprint import Blueprint
+from sunder.harness.worlds.lockstep.blueprint import CLIENTS, Blueprint
 from sunder.harness.worlds.lockstep.controller import compose_service, node_commands, sensors, supervisor
 from sunder.harness.worlds.nodes.agents.logs import UNREACHABLE, WRITTEN
 from sunder.harness.worlds.nodes.assertion_files import list_paths
@@ -28,11 +28,12 @@ from sunder.harness.worlds.nodes.program import ASSERTIONS, FOLDER, VERSION, Pro
 from sunder.harness.worlds.nodes.remote import RemoteBroken
 from sunder.harness.worlds.processes import ENDING_SIGNALS, Signal
 from sunder.history.alarms import ENDLESS_LOOP, RESTARTED, VANISHED, Exit, Frame, Gap
-from sunder.lockstep import Command
+from sunder.lockstep import CONTROLLER, Command
 
 RECENT_NS = 1_000_000_000
 NO_DATA = (ASSERTIONS, "/var/log", "/dev", "/proc", "/sys")
 STDERR = 2
+CALLERS = CONTROLLER, CLIENTS
 WRAPPER_NS = 100_000_000
 """A start script ends at most this long after its server."""
 
@@ -57,6 +58,10 @@ class SimulatedNode(RunningNode):
         self._deaths: list[lockstep.Death] = []
         self._asserted: dict[str, bytearray] = {}
         """All that was ever written to each file with assertions."""
+        self._only_connects = False
+        """Whether a check of its readiness has passed without any message or command."""
+        self._ready_opener: int | None = None
+        """The process that had opened the port when the last check passed."""
 
     def _make_command(self, words: Sequence[str], environment: dict[str, str]) -> Command:
         usual = self._blueprint.command
@@ -95,6 +100,17 @@ class SimulatedNode(RunningNode):
 
     async def state(self) -> State:
         return supervisor.read_state(self.name)
+
+    async def unready(self) -> str:
+        """Most checks only connect. Once one has passed, the supervisor knows whether the next would, at far less cost."""
+        before = supervisor.find_listener(self.name, self.program.port, CALLERS)
+        if before and before.opener == self._ready_opener and self._only_connects and not self.is_unplugged:
+            return ""
+        problem = await super().unready()
+        self._ready_opener = before.opener if before and not problem else None
+        if self._ready_opener and not self._only_connects:
+            self._only_connects = supervisor.find_listener(self.name, self.program.port, CALLERS) == before
+        return problem
 
     async def exit(self) -> str:
         status = supervisor.read_status(self.job)

@@ -1,6 +1,7 @@
 """The events that hardly ever happen by chance: each takes effect, and is judged."""
 
 import json
+import re
 from pathlib import Path
 from typing import Any
 
@@ -92,3 +93,16 @@ def test_a_dense_run_knocks_counts_messages_and_ends_with_a_crash(tmp_path: Path
         if restart.f == "restart"
     ]
     assert {*knocked[:-1]} == {True, False}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("opening", "is_spared"), [("pass", True), ("ask(self.name, 'hello')", False)])
+def test_checks_that_only_connect_leave_an_idle_node_alone(tmp_path, opening, is_spared) -> None:
+    store = Path(__file__).with_name("tiny_store.py").read_text()
+    store = store.replace("timeout=0.5).close()", f"timeout=0.5).close(); {opening}")
+    noting = "def handle(self):\n            print('called at', __import__('time').monotonic(), flush=True)"
+    (tmp_path / "tiny_store.py").write_text(store.replace("def handle(self):", noting))
+    python("-m", "sunder", *f"{RUN} --nodes 1 --rate 0.001 --time 9s --nemesis none".split(), at=tmp_path)
+    log = (tmp_path / "runs/latest/nodes/n1.log").read_text()
+    first, *later = map(float, re.findall(r"called at (\S+)", log))
+    assert any(first + 3 < each < first + 8 for each in later) is not is_spared
