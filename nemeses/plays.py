@@ -128,7 +128,7 @@ def can_keep_away(family: Family) -> bool:
     return family.keeps_away or not (can_crash(family) or family.name in (Skew.family, Impair.family))
 
 
-class Plays(Injections):
+class PlayInjections(Injections):
     """Plans one play for each round. `election_ns` is the unit of the times that no period of the store decides."""
 
     ends_on_time = False
@@ -185,7 +185,7 @@ class Plays(Injections):
 class _Play:
     """Writes the steps of one play."""
 
-    def __init__(self, plays: Plays) -> None:
+    def __init__(self, plays: PlayInjections) -> None:
         self._plays, self._scope, self._draw = plays, plays.scope, plays.draw
         self._steps: list[TimedFault] = []
         self._cues: list[Cue] = []

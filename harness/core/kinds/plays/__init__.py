@@ -15,7 +15,7 @@ from sunder.harness.core.session import Session
 from sunder.harness.core.spec import planning
 from sunder.harness.core.spec.test import Test
 from sunder.history.generator import MS
-from sunder.nemeses.plays import Plays as PlayInjections
+from sunder.nemeses.plays import PlayInjections
 from sunder.nemeses.schedule import TimedFault
 
 from .cast import Cast, PlayedKeys

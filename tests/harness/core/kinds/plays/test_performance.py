@@ -1,0 +1,88 @@
+"""Runs whose rounds are plays."""
+
+from collections import Counter
+from functools import cache
+
+import pytest
+
+from sunder.harness.common.errors import UsageError
+from sunder.harness.config.build import run_settings
+from sunder.harness.config.configuration import resolve
+from sunder.history.own_keys import is_own_key
+from sunder.nemeses.schedule import Schedule
+from sunder.timeline.episodes import timeline_of
+from sunder.timeline.observations import find_primaries
+
+USUAL = {
+    "workload": "register",
+    "nemesis": "partition,power",
+    "nodes": 7,
+    "time": "40s",
+    "plays": True,
+    "seed": 1,
+}
+
+
+@cache
+def perform():
+    result = run_settings(resolve(USUAL))
+    assert result.verdict == "valid", result.message
+    return result.history
+
+
+def list_plays(history):
+    """Returns the writes of each play."""
+    ends = [op.index for op in timeline_of(history).settles]
+    writes = [op for op in history.select("put", "delete") if isinstance(op.process, int)]
+    return [
+        [op for op in writes if begin < op.index < end] for begin, end in zip([0, *ends], ends, strict=False)
+    ]
+
+
+def test_each_play_writes_a_few_keys_of_its_own_and_some_older_ones():
+    first, *later = keys = [{op.key for op in play} for play in list_plays(perform())]
+    assert len(later) > 2 and all(0 < len(each) <= 12 for each in keys)
+    assert all(map(is_own_key, first))
+    for place, own in enumerate(later, 1):
+        assert own - set().union(*keys[:place])
+    assert max(Counter(key for each in keys for key in each).values()) > 1
+
+
+def test_most_keys_have_a_replica_on_the_node_that_writes_them_first():
+    history = perform()
+    primaries = find_primaries(history)
+    shares = []
+    for play in list_plays(history):
+        [(victim, _)] = Counter(op.node for op in play[:4]).most_common(1)
+        shares += [victim in primaries[key] for key in {op.key for op in play}]
+    assert sum(shares) / len(shares) > 0.6  # by chance, 3 in 7 would
+
+
+def test_writes_have_new_contexts_and_old_ones_and_none():
+    history = perform()
+    assert {op.invoke.meta.get("back") for op in history.select("put")} >= {0, 1, 3}
+    assert any(op.type == "ok" for op in history.select("delete"))
+
+
+def test_a_replay_repeats_the_answers_and_the_looks_at_the_replicas():
+    def list_answers(history):
+        return [
+            (op.f, op.key, op.node, op.type, op.value)
+            for op in (*history.client, *history.select_observations("stored"))
+        ]
+
+    replayed = run_settings(resolve(USUAL), Schedule.from_history(perform()))
+    assert list_answers(replayed.history) == list_answers(perform())
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"workload": "cart"}, "they need the workload register"),
+        ({"workload": "append", "system": "txdb", "nodes": 3}, "the database has a leader"),
+        ({"dense": False}, "they are dense rounds: add --dense"),
+    ],
+)
+def test_a_run_that_cannot_have_plays_says_why(changes, reason):
+    with pytest.raises(UsageError, match=reason):
+        run_settings(resolve(USUAL | changes))
