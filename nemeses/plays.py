@@ -50,10 +50,10 @@ PATIENCE = 6
 LENGTH = 4
 """The time that the plan allows for the requests of a play, in election timeouts. Its rests add to that."""
 
-LONG_OPENING_PERCENT, LONG_ABSENCE_PERCENT = 35, 55
+LONG_OPENING_PERCENT, LONG_ABSENCE_PERCENT = 35, 65
 """How often these acts outlast one of the store's periods."""
 
-KEYS = 3, 3, 4, 4, 4, 4, 5, 12
+KEYS = 4, 4, 4, 4, 4, 6, 6, 12
 """The number of keys in a play. A few plays have many, so that batches and pages fill up."""
 
 BACKLOG = 8, 32
@@ -83,6 +83,19 @@ class Turn(NamedTuple):
     span_ns: int = 0
 
 
+class Recall(NamedTuple):
+    """Read some keys again, through this node and through the one that has last written each.
+
+    A client must not see them go back, although other replicas may answer now.
+    """
+
+    node: str
+
+
+class Silence(NamedTuple):
+    """Leave half of the keys alone for the rest of the play, so that only the repairs in the background can help them."""
+
+
 class Backlog(NamedTuple):
     """Write so many values in a row."""
 
@@ -102,7 +115,7 @@ class Stream(NamedTuple):
     answers: int
 
 
-type Cue = Casting | Turn | Backlog | Rest | Stream
+type Cue = Casting | Turn | Recall | Silence | Backlog | Rest | Stream
 
 
 class CuedFault(TimedFault, frozen=True):
@@ -114,7 +127,7 @@ class CuedFault(TimedFault, frozen=True):
 
 def estimate_play_ns(election_ns: int, periods_ns: Sequence[int]) -> float:
     """Returns about how much of the time of a plan one play takes."""
-    long_ns = 1.5 * fmean((fmean(periods_ns), max(periods_ns))) + min(periods_ns)
+    long_ns = 1.5 * fmean((fmean(periods_ns), max(periods_ns))) + 2 * min(periods_ns)
     return (LENGTH + 1) * election_ns + (LONG_OPENING_PERCENT + LONG_ABSENCE_PERCENT) / 100 * long_ns
 
 
@@ -220,7 +233,7 @@ class _Play:
 
     def _open(self) -> None:
         cast = (*dict.fromkeys((self._victim, self._absentee, self._partner)),)
-        self._cues += Casting(cast, choose(KEYS, self._draw, "keys")), Turn((self._victim,), 80)
+        self._cues += Casting(cast, choose(KEYS, self._draw, "keys")), Turn((self._victim,), 85)
         if self._crash == Rollback.family:
             self._add(Snapshot((self._victim,)))
         if self._chance("second turn", 50) or self._crash == Rollback.family:
@@ -236,17 +249,32 @@ class _Play:
         else:
             self._interlude(family.name)
             return
+        if self._cut and self._chance("recall", 50):
+            self._cues.append(Recall(self._victim))
         if self._chance("notice", 40):
             self._rest(NOTICE * self._plays.election_ns)
-        self._cues.append(Turn((self._absentee, self._victim, self._partner), 70))
+        present = (*(node for node in (self._victim, self._partner) if node != self._absentee),)
+        self._cues += Turn(present, 90), Silence()
+        if self._cut:
+            self._cues.append(Turn((self._absentee,), 70))
         if self._chance("backlog", 10) or Harm.DISK_FULL in family.harm:
             self._cues.append(Backlog(log_uniform(*BACKLOG, self._draw, "backlog")))
-        if self._chance("second absent turn", 40):
-            self._cues.append(Turn((self._victim, self._partner), 50))
+        if self._chance("second absent turn", 30):
+            self._cues.append(Turn(present, 70))
         self._outlast_period("absence", LONG_ABSENCE_PERCENT)
-        if self._cut and self._chance("shift", 25):  # the absentee returns, and now misses the partner
-            self._partition(self._isolate([self._partner]))
-            self._cues.append(Turn((self._absentee,), 50))
+        if self._cut and self._chance("shift", 35):
+            self._shift()
+
+    def _shift(self) -> None:
+        """Lets the absentee and the partner take turns, so that quorums change while the replicas differ."""
+        reader = self._choose_node("reader", "", (self._absentee, self._partner))
+        self._partition(self._isolate([self._partner]))
+        self._cues.append(Recall(reader))
+        if self._chance("shift back", 50):
+            self._partition(self._isolate([self._absentee]))
+            self._cues.append(Recall(reader))
+        else:
+            self._cues.append(Turn((self._absentee,), 70))
 
     def _draw_cut(self) -> Partition:
         nodes, absentee = self._plays.list_nodes(Partition.family), (self._absentee,)
@@ -312,7 +340,7 @@ class _Play:
         self._restart()
         if len(returning) > 1 and self._cut and self._chance("reunion", 60):
             self._partition(self._isolate([choose((self._absentee, self._partner), self._draw, "left out")]))
-        self._cues.append(Turn((self._victim if self._victim in returning else self._absentee,), 60))
+        self._cues.append(Turn((self._victim if self._victim in returning else self._absentee,), 90))
         if self._crash and FAMILY[self._crash].crashes_hard and self._chance("second crash", 25):
             self._rest(SYNC_NS)
             self._cues.append(Stream((self._victim,), 1))
@@ -336,7 +364,7 @@ class _Play:
             self._end(fault)
         if late or self._chance("last turn", 50):  # otherwise, only the repairs in the background can help
             span_ns = choose((0, span_ns, min(self._scope.periods_ns)), self._draw, "last span")
-            self._cues.append(Turn((), 60, span_ns))
+            self._cues.append(Turn((), 80, span_ns))
         for fault in late:
             self._end(fault)
 
@@ -345,7 +373,7 @@ class _Play:
     def _add(self, step: Action) -> None:
         """Adds a step with the cues that have gathered."""
         follows_start = bool(self._steps) and isinstance(last := self._steps[-1].fault, Heal) and last.starts
-        waits = follows_start or any(isinstance(each, Turn | Backlog) for each in self._cues)
+        waits = follows_start or any(isinstance(each, Turn | Recall | Backlog) for each in self._cues)
         patience_ns = PATIENCE * self._plays.election_ns if waits and not isinstance(step, Settle) else 0
         self._steps.append(CuedFault(self._at_ns, step, awaits_write_ns=patience_ns, cues=(*self._cues,)))
         self._cues, self._at_ns = [], self._at_ns + MS
@@ -395,7 +423,7 @@ class _Play:
             period_ns = choose(
                 (*periods_ns, *[max(periods_ns)] * len(periods_ns)), self._draw, "period", purpose
             )
-            self._rest(between(period_ns, 2 * period_ns, self._draw, "rest", purpose) + min(periods_ns))
+            self._rest(between(period_ns, 2 * period_ns, self._draw, "rest", purpose) + 2 * min(periods_ns))
 
     # Random choices
 

@@ -25,10 +25,10 @@ OLD_SHARE = 3
 class PlayedKey:
     name: str
     replicas: Sequence[str]
-    is_old: bool = False
-    """Whether it has been written."""
-    is_deleted: bool = False
-    """Whether its latest write was a delete."""
+    writer: str = ""
+    """The node that was last asked to write it."""
+    has_value: bool = False
+    """Whether that write was a put."""
 
 
 class PlayedKeys(Keys):
@@ -86,8 +86,8 @@ class Cast(Participant):
             missing = sum(
                 weight for node, weight in zip(nodes, (2, 2, 1), strict=False) if node not in key.replicas
             )
-            return missing - self.session.draw("luck", play, key.name) % 2, not key.is_deleted
+            return missing - self.session.draw("luck", play, key.name) % 2, key.has_value
 
         ranked = sorted(self._known, key=rank)
-        old, new = ([key for key in ranked if key.is_old is is_old] for is_old in (True, False))
+        old, new = ([key for key in ranked if bool(key.writer) is is_old] for is_old in (True, False))
         return [*old[: count // OLD_SHARE], *new, *old[count // OLD_SHARE :]][:count]

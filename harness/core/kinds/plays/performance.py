@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
+from itertools import cycle
 
 from sunder.harness.core.nemesis.nemesis import Nemesis
 from sunder.harness.core.replicas.looks import Looks
@@ -10,25 +11,30 @@ from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.session import Session
 from sunder.history.generator import NEVER, SECOND, TICK_NS, Context, wait_until
-from sunder.nemeses.draw import choose
+from sunder.nemeses.draw import choose, shuffle_items
 from sunder.nemeses.fault import STARTS
 from sunder.nemeses.harm import Harm
-from sunder.nemeses.plays import Backlog, Casting, Cue, CuedFault, Rest, Stream, Turn
+from sunder.nemeses.plays import Backlog, Casting, Cue, CuedFault, Recall, Rest, Silence, Stream, Turn
 from sunder.nemeses.target import nodes_in
 
 from .cast import Cast, PlayedKey, PlayedKeys
 from .moves import Moves
 
-FIRST_MOVES = "blind", "blind", "blind", "blind", "blind put", "blind delete", "race"
-MOVES = (
-    *("read put", "read put", "put", "blind", "blind", "stale", "race"),
-    *("read delete", "read delete", "delete", "read put read delete", "read delete put"),
-    *("get", "put get"),
-)
-"""The moves of a key that is new, and of any other. They name the requests of `moves.py`.
+FIRST_MOVES = "blind", "blind", "blind", "blind", "blind", "blind put", "blind get", "blind delete", "race"
+"""The moves of a key without a value. They name the requests of `moves.py`.
 
 A `read` is a get that only fetches a context. In a `race`, two nodes get a put at the same time.
 """
+
+MOVES = {
+    "delete": ("read delete", "read delete", "read delete", "read put read delete", "delete get"),
+    "replace": ("read put", "read put", "put", "put get", "read delete put"),
+    "add": ("blind", "blind", "stale", "race", "race"),
+}
+"""The moves of any other key. The keys of a turn take these kinds in turn, so that even a few keys get all of them."""
+
+READ_GUARANTEES = "sessions", "linearizability", "sequential", "causal", "staleness"
+"""Without one of these, a read may return any older value, so that reading a key again would only repair it."""
 
 AIMED_PERCENT = 70
 """This share of the moves goes through the nodes of their cue. The others go through any node."""
@@ -95,10 +101,15 @@ class Performance(Round):
             case Casting(nodes, keys):
                 self._roles, self._played = nodes, self._cast.choose(nodes, keys, self.number)
             case Turn():
-                for key in self._played:
-                    self._move(key, cue)
+                kinds = cycle(shuffle_items((*MOVES,), self.session.draw, "kinds", self._cues))
+                for key in self._select(cue.percent):
+                    self._move(key, cue, MOVES[next(kinds)] if key.has_value else FIRST_MOVES)
                 await self._await_moves(cue.span_ns)
                 await self._await_looks()
+            case Recall(node):
+                await self._recall(node)
+            case Silence():
+                self._played = self._shuffle()[::2]
             case Backlog(writes):
                 keys = self._played[-2:]
                 for key in keys:
@@ -115,13 +126,26 @@ class Performance(Round):
                     lambda ctx: completed.total() >= enough or self._moves.are_over(ctx), end_ns
                 )
 
-    def _move(self, key: PlayedKey, turn: Turn) -> None:
+    def _shuffle(self) -> list[PlayedKey]:
+        return sorted(self._played, key=lambda key: self.session.draw("order", self._cues, key.name))
+
+    def _select(self, percent: int) -> list[PlayedKey]:
+        """Returns about this share of the keys, and at least one."""
+        hundredths = len(self._played) * percent + self.session.draw("share", self._cues) % 100
+        return self._shuffle()[: max(1, hundredths // 100)]
+
+    async def _recall(self, node: str) -> None:
+        if any(map(self.session.header.guarantees.get, READ_GUARANTEES)):
+            for key in (key for key in self._played if key.writer):
+                for reader in filter(self._is_serving, dict.fromkeys((node, key.writer))):
+                    self._add(key, reader, "get")
+            await self._await_moves()
+
+    def _move(self, key: PlayedKey, turn: Turn, moves: Sequence[str]) -> None:
         draw = partial(self.session.draw, "move", self._cues, key.name)
-        if draw("moves") % 100 >= turn.percent and key is not self._played[self._cues % len(self._played)]:
-            return
         is_aimed = draw("is aimed") % 100 < AIMED_PERCENT
         node = self._choose_node(key, (turn.nodes or self._list_differing(key)) if is_aimed else ())
-        move = choose(MOVES if key.is_old and not key.is_deleted else FIRST_MOVES, draw, "kind")
+        move = choose(moves, draw, "kind")
         due_ns = self.now_ns() + draw("delay") % (turn.span_ns + 1)
         if move == "race":
             move, others = "put", [each for each in key.replicas if each != node]
@@ -136,7 +160,7 @@ class Performance(Round):
         requests = ["get" if each == "read" else each for each in move.split() if reads or each != "read"]
         self._moves.add(due_ns, node, key.name, requests)
         if writes := [each for each in requests if each != "get"]:
-            key.is_old, key.is_deleted = True, writes[-1] == "delete"
+            key.writer, key.has_value = node, writes[-1] != "delete"
 
     def _list_differing(self, key: PlayedKey) -> Sequence[str]:
         """Returns the replicas that have shown something else than most did, or else the victim and the absentee."""
