@@ -66,7 +66,7 @@ LINK_DELAYS_MS = 20, 200
 
 
 class Casting(NamedTuple):
-    """Choose the keys of the play. As many as possible should have replicas on these nodes, above all on the first ones."""
+    """Choose the keys of the play. As many as possible should have replicas on these nodes."""
 
     nodes: tuple[str, ...]
     keys: int
@@ -210,12 +210,17 @@ class _Play:
         self._absence = self._choose_absence()
         self._crash = self._choose_crash()
         self._victim = self._choose_node("victim", self._crash, avoided=())
-        is_same = self._chance("victim is absent", 40)
-        self._absentee = self._choose_node("absentee", self._absence, () if is_same else (self._victim,))
+        is_possible = self._absence == Partition.family and len(self._scope.nodes) > 3
+        self._has_outsiders = is_possible and self._chance("outsiders", 30)
+        """Whether the nodes that are cut off store none of the keys, so that they need fallbacks or must refuse."""
+        self._absentee = self._choose_node("absentee", self._absence, (self._victim,))
+        is_same = not self._has_outsiders and self._chance("victim is absent", 40)
         if is_same and (not self._absence or self._victim in plays.list_nodes(self._absence)):
             self._absentee = self._victim
         self._partner = self._choose_node("partner", self._absence, (self._victim, self._absentee))
-        """A third replica, which joins or follows the absentee."""
+        """A third replica, which follows the absentee."""
+        self._companion = self._choose_node("companion", "", (self._victim, self._absentee, self._partner))
+        """A node that may be cut off together with the absentee."""
 
     def write(self) -> list[TimedFault]:
         self._open()
@@ -233,6 +238,8 @@ class _Play:
 
     def _open(self) -> None:
         cast = (*dict.fromkeys((self._victim, self._absentee, self._partner)),)
+        if self._has_outsiders:
+            cast = (*(node for node in self._scope.nodes if node not in (self._absentee, self._companion)),)
         self._cues += Casting(cast, choose(KEYS, self._draw, "keys")), Turn((self._victim,), 85)
         if self._crash == Rollback.family:
             self._add(Snapshot((self._victim,)))
@@ -243,20 +250,22 @@ class _Play:
     def _keep_away(self) -> None:
         family = FAMILY[self._absence]
         if family.name == Partition.family:
+            recall = [Recall(self._absentee)] if self._has_outsiders or self._chance("recall", 25) else []
+            self._cues += recall
             self._partition(self._draw_cut())
+            self._cues += recall
         elif family.keeps_away or (family.affects == "processes" and family.faults):
             self._inject(family.hit((self._absentee,), self._draw, 0))
         else:
             self._interlude(family.name)
             return
-        if self._cut and self._chance("recall", 50):
-            self._cues.append(Recall(self._victim))
         if self._chance("notice", 40):
             self._rest(NOTICE * self._plays.election_ns)
         present = (*(node for node in (self._victim, self._partner) if node != self._absentee),)
-        self._cues += Turn(present, 90), Silence()
+        self._cues.append(Turn(present, 30 if self._has_outsiders else 90))
         if self._cut:
-            self._cues.append(Turn((self._absentee,), 70))
+            self._cues.append(Turn((self._absentee,), 90 if self._has_outsiders else 35))
+        self._cues.append(Silence())
         if self._chance("backlog", 10) or Harm.DISK_FULL in family.harm:
             self._cues.append(Backlog(log_uniform(*BACKLOG, self._draw, "backlog")))
         if self._chance("second absent turn", 30):
@@ -278,11 +287,13 @@ class _Play:
 
     def _draw_cut(self) -> Partition:
         nodes, absentee = self._plays.list_nodes(Partition.family), (self._absentee,)
-        match choose(("alone", "alone", "alone", "pair", "pair", "deaf", "any"), self._draw, "cut"):
-            case "pair" if len(nodes) > 3:
-                other = self._choose_node("companion", Partition.family, (self._absentee,))
-                links = both_ways((*absentee, other), {*nodes} - {*absentee, other})
-                return Partition("halves", tuple(sorted(links)))
+        shapes = (
+            ("pair",) if self._has_outsiders else ("alone", "alone", "alone", "pair", "pair", "deaf", "any")
+        )
+        match choose(shapes, self._draw, "cut"):
+            case "pair" if len(self._scope.nodes) > 3:
+                pair = self._absentee, self._companion
+                return Partition("halves", tuple(sorted(both_ways(pair, {*nodes} - {*pair}))))
             case "deaf":
                 return deafen(nodes, absentee)
             case "any":

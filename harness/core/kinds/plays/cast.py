@@ -14,7 +14,7 @@ from sunder.history.op import Op
 from sunder.history.own_keys import FIRST_PLAYED
 from sunder.workloads.workload import Workload
 
-FIRST_KEYS, KEYS_PER_PLAY = 16, 5
+FIRST_KEYS, KEYS_PER_PLAY = 24, 5
 """How many keys are located before the first play, and after each one."""
 
 OLD_SHARE = 3
@@ -80,13 +80,10 @@ class Cast(Participant):
         self._known += [PlayedKey(name, found.get(name) or self.session.world.nodes) for name in names]
 
     def choose(self, nodes: Sequence[str], count: int, play: int) -> list[PlayedKey]:
-        """Returns keys with replicas on as many of these nodes as possible. The first two nodes matter most."""
+        """Returns keys with replicas on as many of these nodes as possible. Of the old ones, deleted keys come first."""
 
-        def rank(key: PlayedKey) -> tuple[int, bool]:
-            missing = sum(
-                weight for node, weight in zip(nodes, (2, 2, 1), strict=False) if node not in key.replicas
-            )
-            return missing - self.session.draw("luck", play, key.name) % 2, key.has_value
+        def rank(key: PlayedKey) -> tuple[int, bool, int]:
+            return len({*nodes} - {*key.replicas}), key.has_value, self.session.draw("cast", play, key.name)
 
         ranked = sorted(self._known, key=rank)
         old, new = ([key for key in ranked if bool(key.writer) is is_old] for is_old in (True, False))
