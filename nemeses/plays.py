@@ -7,7 +7,8 @@ makes the replicas of its keys differ, and then takes away whatever could hide a
 2. The absence. One node, the *absentee*, misses some writes, often for longer than one of the store's periods.
 3. The crash. The victim or all nodes crash, or the victim loses its data. Writes are often in flight.
 4. The return. The nodes often return alone, so that no repair can hide what they have lost. The victim gets writes at once.
-5. The heal, often onto slow links, which widen each race between a repair and a write.
+5. The heal, often onto slow links, which widen each race between a repair and a write. After a power loss, the victim
+   often crashes once more.
 
 The seed draws each act, and may leave it out. The traits of a family decide its role: it causes the absence or the crash,
 or it makes clocks wrong or links slow. *Cues* between the steps tell the clients what to do (harness/core/kinds/plays/).
@@ -230,6 +231,8 @@ class _Play:
             self._strike()
         self._bring_back()
         self._heal()
+        if self._crash and Harm.UNSYNCED_LOST in FAMILY[self._crash].harm and self._chance("encore", 50):
+            self._crash_again()
         self._add(Settle())
         assert len(self._steps) < SERIES_MAX // 2
         return self._steps
@@ -352,13 +355,6 @@ class _Play:
         if len(returning) > 1 and self._cut and self._chance("reunion", 60):
             self._partition(self._isolate([choose((self._absentee, self._partner), self._draw, "left out")]))
         self._cues.append(Turn((self._victim if self._victim in returning else self._absentee,), 90))
-        if self._crash and FAMILY[self._crash].crashes_hard and self._chance("second crash", 25):
-            self._rest(SYNC_NS)
-            self._cues.append(Stream((self._victim,), 1))
-            self._inject(FAMILY[self._crash].hit((self._victim,), self._draw, 1))
-            if self._plays.allows(Partition.family):
-                self._partition(self._isolate([self._victim]))
-            self._restart()
 
     def _heal(self) -> None:
         span_ns = 0
@@ -378,6 +374,17 @@ class _Play:
             self._cues.append(Turn((), 80, span_ns))
         for fault in late:
             self._end(fault)
+
+    def _crash_again(self) -> None:
+        """A recovery may leave the files in a state in which later writes do not survive, such as behind a torn record."""
+        self._cues.append(Turn((self._victim,), 70))
+        self._rest(SYNC_NS)
+        self._cues.append(Stream((self._victim,), 1))
+        self._inject(FAMILY[self._crash].hit((self._victim,), self._draw, 1))
+        if self._plays.allows(Partition.family):
+            self._partition(self._isolate([self._victim]))
+        self._restart()
+        self._partition(None)
 
     # Steps
 
