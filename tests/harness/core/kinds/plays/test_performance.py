@@ -8,7 +8,10 @@ import pytest
 from sunder.harness.common.errors import UsageError
 from sunder.harness.config.build import run_settings
 from sunder.harness.config.configuration import resolve
+from sunder.harness.config.objects import make_test
+from sunder.harness.core.kinds.plays import Plays
 from sunder.history.own_keys import is_own_key
+from sunder.nemeses.plays import Casting
 from sunder.nemeses.schedule import Schedule
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.observations import find_primaries
@@ -48,14 +51,14 @@ def test_each_play_writes_a_few_keys_of_its_own_and_some_older_ones():
     assert max(Counter(key for each in keys for key in each).values()) > 1
 
 
-def test_most_keys_have_a_replica_on_the_node_that_writes_them_first():
-    history = perform()
-    primaries = find_primaries(history)
-    shares = []
-    for play in list_plays(history):
-        [(victim, _)] = Counter(op.node for op in play[:4]).most_common(1)
-        shares += [victim in primaries[key] for key in {op.key for op in play}]
-    assert sum(shares) / len(shares) > 0.6  # by chance, 3 in 7 would
+def test_most_keys_lie_on_the_nodes_that_their_play_is_about():
+    history, shares = perform(), []
+    primaries, plan = find_primaries(history), Plays.plan_faults(make_test(resolve(USUAL)))
+    castings = [cue for step in plan for cue in step.cues if isinstance(cue, Casting)]
+    for casting, play in zip(castings, list_plays(history), strict=True):
+        wanted = {*casting.nodes}
+        shares += [len(wanted & {*primaries[key]}) / min(3, len(wanted)) for key in {op.key for op in play}]
+    assert sum(shares) / len(shares) > 0.75  # by chance, about half of the replicas would lie there
 
 
 def test_writes_have_new_contexts_and_old_ones_and_none():
