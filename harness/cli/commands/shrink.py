@@ -79,7 +79,8 @@ def shrink(
     note_sabotage(source.settings)
     note_changes(source)
     with allowed.memory() if find_world(world or source.settings.world).simulated else nullcontext():
-        settings, shrunk = shrinking.shrink(source, own, wanted, budget_seconds, world)
+        keeps_kind = "/" in (anomaly or "")
+        settings, shrunk = shrinking.shrink(source, own, wanted, budget_seconds, world, keeps_kind=keeps_kind)
     return conclude(source, settings, shrunk, emit, budget_seconds, verbose=verbose)
 
 

@@ -1,17 +1,18 @@
 """Finds the smallest schedule that shows a failure of a saved run. `sunder shrink` and campaigns call `shrink`.
 
-The passes (passes.py) make candidates with guesses.py, excerpts.py and edits.py. The shrinker (shrinker.py) takes only
-simpler ones, and asks the oracle (oracle.py) whether they still fail. The passes are the same in every world. A world only
-says how to repeat a schedule, how often, and what an attempt may leave out.
+The passes (passes.py) make candidates with stories.py, guesses.py, excerpts.py and edits.py. The shrinker (shrinker.py)
+takes only simpler ones, and asks the oracle (oracle.py) whether they still fail. The passes are the same in every world. A
+world only says how to repeat a schedule, how often, and what an attempt may leave out.
 
-A search has up to five stages, which `_search` lists. A stage takes a shrinker, and returns one with its results. If it
+A search has up to six stages, which `_search` lists. A stage takes a shrinker, and returns one with its results. If it
 needs another kind of run, it asks another `Question`, on its own copy of the shrinker.
 
-1. A hang is shrunk with short waits, because each full wait takes long (waits.py).
-2. For a campaign, complete runs find the conditions of the bug: its kinds of faults, and its settings.
-3. All passes remove events. Their runs are abridged, where the world can do that.
-4. A complete run confirms the result.
-5. If new seeds rarely show the failure, pinning.py fixes the random choices that cause it.
+1. Without a leader, the keys and the rounds of the witness are tried alone (stories.py).
+2. A hang is shrunk with short waits, because each full wait takes long (waits.py). Its stories get short waits too.
+3. For a campaign, complete runs find the conditions of the bug: its kinds of faults, and its settings.
+4. All passes remove events. Their runs are abridged, where the world can do that.
+5. A complete run confirms the result.
+6. If new seeds rarely show the failure, pinning.py fixes the random choices that cause it.
 """
 
 import time
@@ -57,6 +58,9 @@ CONDITIONS_SHARE = 2 / 3
 
 SHORT_WAITS_SHARE = 0.9
 """The share of the time in which the candidates for a hang get short waits."""
+
+STORY_SHARE = 0.6
+"""The share of the time in which stories are tried."""
 
 GUESSES_FACTOR = 1 / 8
 """Once a schedule has failed again, the passes that guess get only this fraction of their usual time."""
@@ -115,13 +119,16 @@ def shrink(
     world: str | None = None,
     operations_seconds: float | None = None,
     others: OtherFailures | None = None,
+    *,
+    keeps_kind: bool = False,
 ) -> tuple[Settings, Shrunk]:
     """Shrinks a run in `world`. By default, that is the fastest one in which it fails (stand_ins.py).
 
     Returns the settings for the world in which it was shrunk, and the result. `own` has the settings that only the user
     may choose, such as hosts. The smallest schedule shows the first failure in `wanted`, perhaps on another key. If the
     run moves to another world, it may show a later one. Raises UsageError if the run is impossible. After
-    `budget_seconds`, the search ends. After an interrupt, returns the smallest schedule so far.
+    `budget_seconds`, the search ends. After an interrupt, returns the smallest schedule so far. Unless
+    `keeps_kind`, the story of a loss may show another kind of loss.
 
     A campaign tells bugs apart by their conditions, so it wants these first. It passes `operations_seconds`: how long to
     remove events once the conditions are known. It also passes `others`, which saves the runs that fail in another way.
@@ -137,7 +144,9 @@ def shrink(
             screen.note(f"{kind} shows {where} too, so sunder shrinks the run there")
             there = Input.of_replay(settings, moved.schedule, moved.result)
             failure = Failure.of(settings.system, moved.anomaly)
-            settings, shrunk = _search(Replay(there, settings), failure, budget, operations_seconds, others)
+            settings, shrunk = _search(
+                Replay(there, settings), failure, budget, operations_seconds, others, keeps_kind=keeps_kind
+            )
             if shrunk.result is None and not shrunk.interrupted:  # the move itself has repeated the failure
                 shrunk = replace(shrunk, result=moved.result, anomaly=moved.anomaly)
             return settings, shrunk
@@ -145,7 +154,8 @@ def shrink(
         refusal = settings, Shrunk(schedule=source.schedule, attempts=budget.attempts, why=moved)
     if refusal and (world or budget.is_interrupted):
         return refusal[0], replace(refusal[1], interrupted=budget.is_interrupted)
-    return _search(plan_replay(source, own, world), wanted[0], budget, operations_seconds, others)
+    replay = plan_replay(source, own, world)
+    return _search(replay, wanted[0], budget, operations_seconds, others, keeps_kind=keeps_kind)
 
 
 def _move(replay: Replay, wanted: Sequence[Anomaly], budget: Budget) -> Failing | str:
@@ -175,6 +185,8 @@ def _search(
     budget: Budget,
     operations_seconds: float | None,
     others: OtherFailures | None,
+    *,
+    keeps_kind: bool,
 ) -> tuple[Settings, Shrunk]:
     """Runs the stages in the world of `replay`."""
     began, world = time.monotonic(), replay.world
@@ -184,7 +196,9 @@ def _search(
     with progress.line() as show:
         s = _begin(Oracle(world, budget, show, others), replay, wanted)
         if _is_hang(s):
-            s = _reduce_with_short_waits(s, deadline, operations_seconds)
+            s = _reduce_with_short_waits(s, deadline, operations_seconds, keeps_kind=keeps_kind)
+        else:
+            s = _tell_story(s, deadline, keeps_kind=keeps_kind)
         if operations_seconds is not None and s.knows_conditions:
             deadline = 0  # the stage with short waits has already spent `operations_seconds`
         elif operations_seconds is not None:
@@ -236,14 +250,28 @@ def _is_hang(s: Shrinker) -> bool:
     return has_waits and s.witness is not None and waits.has_waited(s.test, s.witness.history)
 
 
-def _reduce_with_short_waits(s: Shrinker, deadline: float, operations_seconds: float | None) -> Shrinker:
+def _tell_story(s: Shrinker, deadline: float, *, keeps_kind: bool) -> Shrinker:
+    """Tries only the keys and the rounds of the witness. The later stages keep the kind of failure that this shows."""
+    story = s.asking(abridges=False, keeps_kind=keeps_kind)
+    with s.budget.until(deadline), s.budget.within(STORY_SHARE):
+        passes.guess_story(story)
+    if story.found is None:
+        return s
+    return story.asking(abridges=True, keeps_kind=True, wanted=_narrow(s.question.wanted, story.anomaly))
+
+
+def _reduce_with_short_waits(
+    s: Shrinker, deadline: float, operations_seconds: float | None, *, keeps_kind: bool
+) -> Shrinker:
     """Shrinks a draft whose runs wait only briefly for a recovery. Keeps a result only if it also fails with full waits.
 
     The smallest draft may show only a slow recovery, and no hang. Then earlier, larger drafts are tried.
     """
-    s, draft, test, budget = copy(s), s.asking(has_short_waits=True), s.test, s.budget
+    whole, draft, test, budget = s, s.asking(has_short_waits=True), s.test, s.budget
     with budget.until(deadline), budget.within(SHORT_WAITS_SHARE):
-        if draft.consider(waits.shorten(passes.end_with_witness(s), test), "short waits"):
+        draft.best = waits.shorten(passes.end_with_witness(s), test)
+        draft = _tell_story(draft, budget.step_end, keeps_kind=keeps_kind)
+        if draft.found or draft.consider(draft.best, "short waits"):
             draft_deadline = budget.step_end
             if operations_seconds is not None:
                 draft, draft_deadline = _find_conditions(draft, draft_deadline, operations_seconds)
@@ -253,13 +281,15 @@ def _reduce_with_short_waits(s: Shrinker, deadline: float, operations_seconds: f
     with budget.until(deadline):
         while place:
             settings, schedule = draft.trail[place - 1]
-            if s.accept(s.run(waits.lengthen(schedule, test), "the full waits", settings=settings)):
+            # A loss needs no long fault: the run itself waits for the write.
+            full = schedule if s.anomaly.is_loss else waits.lengthen(schedule, test)
+            if s.accept(s.run(full, "the full waits", settings=settings)):
                 break
             place //= 2
             budget.check()
     if s.found and place == len(draft.trail):
         s.knows_conditions, s.needed_settings = draft.knows_conditions, draft.needed_settings
-    return s
+    return s if s.found else s.asking(wanted=whole.question.wanted)
 
 
 def _find_conditions(s: Shrinker, deadline: float, operations_seconds: float) -> tuple[Shrinker, float]:

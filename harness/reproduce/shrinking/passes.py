@@ -26,6 +26,7 @@ from sunder.harness.reproduce.conditions import MILDER, list_faults, name_condit
 from sunder.harness.reproduce.shrinking import edits, excerpts
 from sunder.harness.reproduce.shrinking.guesses import Guesses, select_rounds
 from sunder.harness.reproduce.shrinking.shrinker import Shrinker
+from sunder.harness.reproduce.shrinking.stories import list_stories
 from sunder.history import plural
 from sunder.nemeses.fault import FAULTS
 from sunder.nemeses.schedule import Schedule
@@ -39,6 +40,12 @@ NEEDED_UNITS, UNLIKELY = 3, 0.1
 
 
 # Large steps
+
+
+def guess_story(s: Shrinker) -> None:
+    """Tries only the keys and the rounds of the witness, if the store has no leader that the earlier rounds have elected."""
+    if s.witness and (test := s.test).periods_ns:
+        _guess(s, list_stories(s.best, s.witness, test.election_ns))
 
 
 def guess_later_start(s: Shrinker) -> None:

@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from sunder.checkers.verdict import Anomaly
+from sunder.harness.explain.life.subject import read_lag
 from sunder.history.history import NEVER, History
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule
@@ -21,6 +22,8 @@ class Witness(msgspec.Struct, frozen=True):
     """When the last of these events had ended. It is 0 if the anomaly names no events."""
     heal_ns: int
     """When the run healed its last faults. It is NEVER if the run stopped before that."""
+    lagging_key: str | None = None
+    """If replicas were too slow to agree: the key that came last. The anomaly itself names none."""
 
     @classmethod
     def of(cls, anomaly: Anomaly, history: History, followed: Schedule | None) -> Witness:
@@ -39,9 +42,11 @@ class Witness(msgspec.Struct, frozen=True):
         def renumber(indices: Iterable[int]) -> tuple[int, ...]:
             return tuple(orders.get(index, beyond + index) for index in (parents.get(i, i) for i in indices))
 
+        lag = read_lag(operations)
         return cls(
             replace(anomaly, witness=renumber(anomaly.witness), context=renumber(anomaly.context)),
             history,
             end_ns=max(((o.complete or o.invoke).time for o in operations), default=0),
             heal_ns=history.event(history.phases["heal"]).time if "heal" in history.phases else NEVER,
+            lagging_key=lag.last.key if lag and lag.last else None,
         )

@@ -610,7 +610,7 @@ def test_a_run_moves_to_the_simulator_if_it_fails_there_unless_the_user_names_a_
 ) -> None:
     searches = list[tuple[str, float, float | None]]()
 
-    def note(replay: Replay, wanted: Failure, budget: Budget, seconds: float | None, others: None) -> Any:
+    def note(replay: Replay, wanted: Failure, budget: Budget, seconds: float | None, *_, **__) -> Any:
         searches.append((replay.settings.world, budget.end, seconds))
         return replay.settings, Shrunk(schedule=replay.schedule, attempts=0)
 

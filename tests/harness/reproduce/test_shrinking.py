@@ -97,7 +97,7 @@ def test_an_interrupt_before_the_first_confirmed_step_is_reported(monkeypatch: p
 def test_a_run_that_kept_its_size_is_not_called_shrunk(
     red: sunder.Result, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def give_up(source: Any, *_: Any) -> Any:
+    def give_up(source: Any, *_: Any, **__: Any) -> Any:
         return source.settings, shrinking.Shrunk(
             schedule=source.schedule, attempts=3, result=red, anomaly=red.anomalies[0]
         )
@@ -113,7 +113,7 @@ def test_a_run_that_kept_its_size_is_not_called_shrunk(
 def test_the_answer_makes_sense_if_one_event_is_left_or_none(
     red: sunder.Result, monkeypatch: pytest.MonkeyPatch, left: int, said: str
 ) -> None:
-    def keep_few(source: Any, *_: Any) -> Any:
+    def keep_few(source: Any, *_: Any, **__: Any) -> Any:
         schedule = replace(source.schedule, ops=source.schedule.ops[:left], faults=())
         return source.settings, shrinking.Shrunk(
             schedule=schedule, attempts=1, result=red, anomaly=red.anomalies[0], minimal=True

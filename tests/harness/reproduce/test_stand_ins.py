@@ -41,7 +41,7 @@ def worlds(red, monkeypatch):
 @pytest.mark.parametrize("world", [None, "sim"])
 def test_shrinking_moves_on_to_lockstep(red, worlds, monkeypatch, world):
     out_of_time = shrinking.Shrunk(schedule=red[0].schedule, attempts=0)
-    monkeypatch.setattr(shrinking, "_search", lambda replay, *_: (replay.settings, out_of_time))
+    monkeypatch.setattr(shrinking, "_search", lambda replay, *_, **__: (replay.settings, out_of_time))
     settings, shrunk = shrinking.shrink(red[0], {}, red[0].list_failures(), 60, world)
     assert shrunk.result is red[1]
     assert (settings.world, worlds) == ("lockstep", ["sim"] * shrinking.SIMULATOR_SEEDS + ["lockstep"])
