@@ -73,6 +73,7 @@ class Convergence(Checker):
     guarantee = bool | ConvergenceGuarantee
     also_reads = ("lost_writes",)
     needs_recovery = True
+    early_kinds = ("slow",)
     key_holds = "values"
     rank = (
         Kind("hint-lost", "Lost hint", Category.DIVERGENCE),
@@ -254,7 +255,7 @@ def _compare_answers(history: History, slow: Sequence[Anomaly], undecided: list[
         )
     scope = _cover_comparisons(history, counts.keys, summary)
     return conclude(
-        history, Convergence(), found or slow, undecided, counts=counts, not_judged=not_judged, scope=scope
+        history, Convergence(), [*found, *slow], undecided, counts=counts, not_judged=not_judged, scope=scope
     )
 
 

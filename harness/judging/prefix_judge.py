@@ -21,7 +21,7 @@ from sunder.history.excerpt import Excerpt
 from sunder.history.generator import SECOND
 from sunder.history.history import NEVER, History
 from sunder.history.journal import decode_events, decode_header
-from sunder.history.op import BACKUP, SETTLE, Header, Op
+from sunder.history.op import BACKUP, ENDED_EARLY, SETTLE, Header, Op
 from sunder.timeline.steps import evidence, family_of
 
 SUSPICIOUS = Valid.INVALID, Valid.HARNESS_ERROR
@@ -124,8 +124,14 @@ class PrefixJudge:
         observed = {each.f for each in new}
 
         def is_due(checker: type[Checker]) -> bool:
-            if checker.watches in observed or (has_grown and checker in self._suspects):
+            if (
+                checker.watches in observed
+                or ENDED_EARLY in observed
+                or (has_grown and checker in self._suspects)
+            ):
                 return True
+            if checker.subject == "replicas" and checker.needs_recovery:
+                return False  # a difference that breaks a limit also ends the rounds
             if not _judges_single_keys(checker):
                 return has_grown
             is_screened = bool(part.events) and self._applies(checker, part)

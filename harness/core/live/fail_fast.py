@@ -74,6 +74,13 @@ class FailFastOnPrefix(FailFast):
         self._polls_nodes = session.test.fail_fast
         """Polls change the history, so only a setting that a replay has too may ask for them."""
 
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        async with super().running():
+            yield
+        if self.session.has_failed.is_set() and not self.session.stopping.is_set():
+            await self._judge_answers()  # the replicas have not agreed in time, so the round had no end
+
     async def end_round(self) -> None:
         await self._judge_answers()
         if self._polls_nodes and not self.session.stopping.is_set():

@@ -25,6 +25,8 @@ class Promise(NamedTuple):
     """
     losses: object
     """The guarantee of the checker `lost_writes`, or None."""
+    has_strict_quorums: bool = False
+    """Whether an acknowledged write is on its replicas already. One that they all lack is then in no hint either."""
 
     @classmethod
     def of(cls, cluster: RunningCluster, header: Header) -> Self:
@@ -37,7 +39,8 @@ class Promise(NamedTuple):
         is_weak = has_registers and not judged.keys() & {"linearizability", "sequential"}
         # Quorums without a leader can be linearizable too. They owe that to reads that repair.
         may_repair = is_weak or bool(limit and not has_leader(cluster.client))
-        return cls("convergence" in judged, limit, recovery, may_repair, judged.get("lost_writes"))
+        is_strict = bool(as_mapping(judged.get("replication")).get("strict"))
+        return cls("convergence" in judged, limit, recovery, may_repair, judged.get("lost_writes"), is_strict)
 
     @property
     def judges_losses(self) -> bool:

@@ -35,6 +35,9 @@ from sunder.history.recorder import Recorder
 
 BATCH_KEYS = 8
 
+LATE_NS = 1_000 * MS
+"""With strict quorums, a write that all replicas lack is awaited only this long."""
+
 SAMPLE_KEYS = 8
 """So many older keys are read too after a heal, because a node that has restarted may have lost them. If it has, all are read."""
 
@@ -233,6 +236,11 @@ class _ReplicaReads(Source):
     @property
     def has_agreed(self) -> bool:
         return not self._unread and super().has_agreed
+
+    @property
+    def is_done(self) -> bool:
+        is_overdue = self._inspector.promise.has_strict_quorums and self._now_ns() > self._healed_ns + LATE_NS
+        return super().is_done or (self.has_agreed and is_overdue)
 
     async def poll(self, *, is_last: bool) -> None:
         is_first = self.known_ns is None

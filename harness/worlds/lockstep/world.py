@@ -100,9 +100,9 @@ class Lockstep(ContainerWorld):
         schedule, kind = test.schedule, find_checker(checker)
         if schedule is None or not schedule.fails_fast:
             return test
-        needs_settled_reads = kind.subject == "answers" and kind.early_kinds
-        has_them = any(isinstance(each.fault, Settle) for each in schedule.faults)
-        return test if needs_settled_reads and not has_them else replace(test, lean=True)
+        needs_rest = kind.subject != "run" and not kind.proves_early()
+        has_rest = any(isinstance(each.fault, Settle) for each in schedule.faults)
+        return test if needs_rest and not has_rest else replace(test, lean=True)
 
     def can_inject(self, family: str, open_world: Callable[[], RunningWorld]) -> bool:
         return True  # no fault depends on the machine
