@@ -9,6 +9,7 @@ import sunder
 from sunder.workloads import WORKLOADS
 
 DEFECTS = ("none", "loses-a-write", "holds-back-a-write", "n3-keeps-k0-empty", "keeps-a-failed-write")
+DEFECTS += "loses-deletes", "holds-back-deletes"
 
 ARMED_MS = 300
 """A defect that concerns one write hits the first that n2 gets after this time."""
@@ -78,6 +79,10 @@ class Server:
         record = [self.runtime.clock.wall_ns(), value]
         if self.options.keeps_siblings:
             record = [[] if value is None else [str(value)], context or []]
+        if value is None and defect == "holds-back-deletes":
+            self.runtime.call_later(3000 * MS, self.publish, key, record)
+        if value is None and defect in ("loses-deletes", "holds-back-deletes"):
+            return None
         if node == "n2" and value is not None and self.is_armed:
             self.is_armed = False
             if defect == "holds-back-a-write":
