@@ -152,10 +152,10 @@ class _Count:
 
         It is no proof without a sighting, because a client may send a write to several nodes.
         """
-        for each in (
-            each for each in self._list_lasting(write, node) if each.cause.f == "partition" and write.node
-        ):
-            blocked, reached = {*list_links(each.cause)}, [str(write.node)]
+        if not write.node or self._sightings.find_crash(node, Span(write.invoke.time, write.end_ns)):
+            return None  # a node that starts may have no firewall rules for a moment
+        for each in (each for each in self._list_lasting(write, node) if each.cause.f == "partition"):
+            blocked, reached = {*list_links(each.cause)}, [write.node]
             for source in reached:
                 others = (other for other in self._history.header.nodes if other not in reached)
                 reached += [other for other in others if (source, other) not in blocked]

@@ -168,6 +168,10 @@ class OwnReplication(sunder.Replication):
     def standbys_serve(self):
         return not self.database.defect.startswith("standby")
 
+    @property
+    def strict_quorums(self):
+        return self.database.defect == "claims-two-copies"
+
 
 class OwnBackups(sunder.Backups):
     def back_up(self, cluster):

@@ -223,6 +223,19 @@ VARIANTS = {
     "cuts-large-values": Variant(
         "invalid", "intact:values", needs=ONLY_SIBLINGS, options={"large_values": True, "time": "1s"}
     ),
+    # Single replicas
+    "none-with-replicas": Variant(
+        "valid",
+        faults=(CUT, "at: 5.3s, fault: kill, nodes: [n1, n3], for: 0.3s"),
+        needs=PLAIN | BACKUP | {"level": ("eventual", "siblings")},
+        client="WithReplicas",
+    ),
+    "goes-back-for-a-while": Variant(
+        "invalid", "replicas", (ARM,), PLAIN | {"level": ("linearizable", "siblings")}, client="WithReplicas"
+    ),
+    "claims-two-copies": Variant(
+        "invalid", "copies", (CUT.replace("[n1, n2], [n3]", "[n1], [n2, n3]"),), ONLY_SIBLINGS, "WithReplicas"
+    ),
 }
 
 Row = tuple[str, dict[str, str]]

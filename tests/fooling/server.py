@@ -47,6 +47,7 @@ class Node:
         self.is_primary = ME == PRIMARY or DEFECT == "never-joins"
         self.began, self.turns = time.monotonic(), itertools.count()
         self.is_cut_off, self.read, self.has_lost = False, set(), False
+        self.older = {}
         self.writer = ThreadPoolExecutor(1)
         self.outside = Path("/tmp/wal").open("a")  # noqa: SIM115  it stays open, as the files of databases do
 
@@ -116,6 +117,8 @@ class Node:
             return {"length": len(self.entries), "last": self.entries[-5:]}
         if what in ("own", "stored") or (what == "get" and self.is_primary):
             self.read.update(() if what == "stored" else rest[:1])  # only a client's read shows a loss
+            if what == "stored" and self.older:
+                return self.older.get(rest[0], [])
             garbled = DEFECT == "garbles-values" and RESTARTED
             return ["\x07garbage"] if garbled else self.values.get(rest[0], [])
         if not self.is_primary:
@@ -209,6 +212,12 @@ class Node:
                     leaked += [b"x" * 10**7] if DEFECT == "leaks-memory" else [os.pipe() for _ in range(10)]
                     await asyncio.sleep(0.05)
                 await asyncio.Event().wait()
+            case "goes-back-for-a-while":
+                older = dict(self.values)
+                await asyncio.sleep(1.5)
+                self.older = older
+                await asyncio.sleep(1.5)
+                self.older = {}
             case "forgets-old-keys":
                 self.values = {key: held for key, held in self.values.items() if not key.endswith("-w0")}
                 await asyncio.Event().wait()

@@ -10,7 +10,7 @@ sunder uses all means that the database has. The first one follows each heal:
 | only ordinary reads       | answers.py                       | only the time until answers agree |
 
 `control.py` proves that the client's methods show single nodes. `ledger.py` tells which writes a replica lacks.
-`polls.py` keeps the replica reads for the report of a red run.
+`looks.py` reads single replicas for their checkers. `polls.py` keeps the replica reads for the report of a red run.
 """
 
 from sunder.harness.common.errors import UsageError

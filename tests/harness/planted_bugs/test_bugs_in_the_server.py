@@ -30,5 +30,5 @@ def test_a_restarted_node_is_asked_for_the_copies_that_a_repair_has_brought():
     usual = {"workload": "register", "nodes": 3, "time": "6s", "rate": 20, "keys": 1_000, "seed": 1}
     history = sunder.run(**usual, world="lockstep", faults=faults).history
     missed = {op.key for op in history.select("put") if op.node != "n1" and 0.1e9 < op.invoke.time < 1e9}
-    [after] = history.select_observations("stored", "restart")
+    after = next(op for op in history.select_observations("stored") if op.node == "n1" and op.end_ns > 5.3e9)
     assert any(after.value.get(key) for key in missed)
