@@ -207,6 +207,9 @@ def _is_replica(node: str, copies: Mapping[str, Copy]) -> bool:
 CALM_PAUSE_NS, SUSPECT_PAUSE_NS, BURST = 500 * MS, 100 * MS, 3
 """The mean time between two writes that get a look, and how many more may get one at once."""
 
+REREAD_KEYS = 3
+"""A key is read again when so many others have had a look."""
+
 
 class SampledLooks(Looks):
     """Looks after a few writes each second. It prefers those that a node has acknowledged while it was cut off."""
@@ -225,3 +228,9 @@ class SampledLooks(Looks):
             return False
         self._next_ns[pause_ns] = max(self._next_ns[pause_ns], write.time) + pause_ns
         return True
+
+    def _note_write(self, key: str) -> None:
+        """Also reads an earlier key again. Clients move on to new keys, and one look at a key shows no setback."""
+        super()._note_write(key)
+        earlier = [*self._copies][-1 - REREAD_KEYS : -1]
+        self._written |= dict.fromkeys(earlier[:1])

@@ -11,8 +11,8 @@ KILL = "- {at: 1.4s, fault: kill, nodes: n2, for: 0.1s}\n"
 def run(faults, **replication):
     """The store keeps its data in memory, and acknowledges each write with one copy."""
     parts = {"client": Plain, "guarantees": {"register": "eventual"}}
-    store = type("Mine", (GossipStore,), parts | {"replication": sunder.Replication(**replication)})()
-    return check(store, faults, time_seconds=2)
+    kind = type("Mine", (GossipStore,), parts | {"replication": sunder.Replication(**replication)})
+    return check(kind(repair_from_ms=300), faults, time_seconds=2)
 
 
 @pytest.mark.parametrize(
