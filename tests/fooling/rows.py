@@ -231,7 +231,7 @@ VARIANTS = {
         client="WithReplicas",
     ),
     "goes-back-for-a-while": Variant(
-        "invalid", "replicas", (ARM,), PLAIN | {"level": ("linearizable", "siblings")}, client="WithReplicas"
+        "invalid", "replicas", needs=PLAIN | {"level": ("linearizable", "siblings")}, client="WithReplicas"
     ),
     "claims-two-copies": Variant(
         "invalid", "copies", (CUT.replace("[n1, n2], [n3]", "[n1], [n2, n3]"),), ONLY_SIBLINGS, "WithReplicas"

@@ -191,8 +191,20 @@ class Node:
                     await asyncio.sleep(18)
             await asyncio.sleep(0.03)
 
+    async def go_back(self) -> None:
+        """Shows an old state for a while. It needs no fault, because one of unknown harm would excuse that."""
+        while len(self.entries) < 50:
+            await asyncio.sleep(0.1)
+        older = dict(self.values)
+        await asyncio.sleep(1.5)
+        self.older = older
+        await asyncio.sleep(1.5)
+        self.older = {}
+
     async def misbehave(self) -> None:
         """Shows the defects that need no fault. The test says when, so that they come after its other faults."""
+        if DEFECT == "goes-back-for-a-while" and not self.is_primary:
+            await self.go_back()
         while not Path("/tmp/armed").exists():
             await asyncio.sleep(0.1)
         if DEFECT in ALARMS:
@@ -212,12 +224,6 @@ class Node:
                     leaked += [b"x" * 10**7] if DEFECT == "leaks-memory" else [os.pipe() for _ in range(10)]
                     await asyncio.sleep(0.05)
                 await asyncio.Event().wait()
-            case "goes-back-for-a-while":
-                older = dict(self.values)
-                await asyncio.sleep(1.5)
-                self.older = older
-                await asyncio.sleep(1.5)
-                self.older = {}
             case "forgets-old-keys":
                 self.values = {key: held for key, held in self.values.items() if not key.endswith("-w0")}
                 await asyncio.Event().wait()

@@ -6,20 +6,21 @@ from gossip_store import CUT, GossipStore, Plain, check
 import sunder
 
 KILL = "- {at: 1.4s, fault: kill, nodes: n2, for: 0.1s}\n"
+ALONE = "- {at: 1.3s, fault: partition, between: [[n1, n3], [n2]], for: 0.5s}\n"
 
 
 def run(faults, **replication):
     """The store keeps its data in memory, and acknowledges each write with one copy."""
     parts = {"client": Plain, "guarantees": {"register": "eventual"}}
     kind = type("Mine", (GossipStore,), parts | {"replication": sunder.Replication(**replication)})
-    return check(kind(repair_from_ms=300), faults, time_seconds=2)
+    return check(kind(), faults, time_seconds=2)
 
 
 @pytest.mark.parametrize(
     ("faults", "replication", "fingerprint"),
     [
         (CUT, {"copies_min": 2}, "copies/too-few-copies"),
-        (KILL, {"durable_replicas": True}, "restarts/forgotten-write"),
+        (ALONE + KILL, {"durable_replicas": True}, "restarts/forgotten-write"),
     ],
 )
 def test_a_replica_owes_only_what_is_declared(faults, replication, fingerprint):
