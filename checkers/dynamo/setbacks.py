@@ -51,9 +51,16 @@ class Setbacks:
         for key, own in sightings.of_key.items():
             holdings, trusted = holdings_of(history, graphs[key]), defaultdict[str, list[Sighting]](list)
             for seen in own:
-                earlier = [each for each in trusted[seen.node][-COMPARED_MAX:] if self._binds(each, seen)]
+                earlier = self._select_binding(trusted[seen.node][-COMPARED_MAX:], seen)
                 is_sound = self._compare(holdings, [*filter(seen.follows, earlier)], seen)
                 trusted[seen.node] = [*earlier, seen] if is_sound else [seen]
+
+    def _select_binding(self, earlier: list[Sighting], after: Sighting) -> list[Sighting]:
+        """Usually nothing has happened to the node in all that time, so one question is enough."""
+        span = Span(min(each.began_ns for each in (*earlier, after)), after.end_ns)
+        if self._sightings.find_crash(after.node, span) or self._sightings.may_be_reset(after.node, span):
+            return [each for each in earlier if self._binds(each, after)]
+        return earlier
 
     def _binds(self, before: Sighting, after: Sighting) -> bool:
         """Whether the node must still have had what it showed `before`."""

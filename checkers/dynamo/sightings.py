@@ -75,11 +75,10 @@ class Sightings:
         self.replicas: dict[Any, Sequence[str]] = {}
         self.truncated = set[Any]()
         """The keys whose vector clock a sighting has called truncated."""
-        self._episodes = defaultdict[Any, list[Episode]](list)
+        self._episodes: dict[tuple[str, Harm], list[Episode]] = {}
         self._judged_until_ns = defaultdict[Any, int](lambda: NEVER)
         """The key None stands for all nodes."""
         for each in self._timeline.episodes:
-            self._episodes[each.subject].append(each)
             if each.harm & (MOVES_ALL_DATA | DAMAGES_DATA):
                 node = None if each.harm & MOVES_ALL_DATA else each.subject
                 self._judged_until_ns[node] = min(self._judged_until_ns[node], each.possible.begin_ns)
@@ -123,7 +122,10 @@ class Sightings:
 
     def list_episodes(self, node: str, harm: Harm, span: Span) -> list[Episode]:
         """Returns the episodes on a node that have one of these harms, and may overlap the span."""
-        return [each for each in self._episodes[node] if each.harm & harm and each.possible.overlaps(span)]
+        if (own := self._episodes.get((node, harm))) is None:
+            own = [each for each in self._timeline.episodes if each.subject == node and each.harm & harm]
+            self._episodes[node, harm] = own
+        return [each for each in own if each.possible.overlaps(span)]
 
     def find_crash(self, node: str, span: Span) -> Episode | None:
         """Returns the first episode that may have ended the node's process within the span."""
