@@ -38,8 +38,11 @@ JOBS_WANTED = 12
 Its length is chosen so that each workload gets about this many jobs, or more.
 """
 
-PLAYS_SHARE, PLAYS = 0.6, 8
-"""Without a leader, plays get this share of the time. One of their jobs has about PLAYS of them."""
+PLAYS_SHARE = 0.6
+"""Without a leader, plays get this share of the time."""
+
+PLAYS, REAL_PLAYS = 8, 3
+"""About how many plays a job has, in simulated time and in real time."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the other jobs run in simulated time.
@@ -286,7 +289,8 @@ def _plan_seconds(settings: Settings, share_seconds: float = math.inf) -> float:
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9
     if test.plays:
-        return round(PLAYS * estimate_play_ns(test.election_ns, test.periods_ns) / 1e9, 3)
+        count = PLAYS if test.world.deterministic else REAL_PLAYS
+        return round(count * estimate_play_ns(test.election_ns, test.periods_ns) / 1e9, 3)
     if not test.world.deterministic:
         return ELECTIONS * election_seconds
     seconds = ELECTIONS / min(3, test.workload.calls_per_operation) * election_seconds

@@ -29,7 +29,9 @@ def search(answer: Callable[[Job], Outcome | NoAnswer], world: str = "sim", **de
     """Returns the first jobs of a search in which each gets this answer."""
     content = {"workloads": WORKLOADS, "worlds": world, "defaults": {"dense": True, **defaults}}
     plan = config.plan(content, name="a", source="a.yaml")
-    planner = Planner(replace(plan, shares={(world, each): 1 / 3 for each in WORKLOADS}), 1, [], Counter())
+    planner = Planner(
+        replace(plan, shares={config.Search(world, each): 1 / 3 for each in WORKLOADS}), 1, [], Counter()
+    )
     jobs = list[Job]()
     while len(jobs) < 12 and (job := planner.choose(())):
         jobs.append(job := replace(job, folder="nowhere"))
@@ -77,6 +79,26 @@ def test_a_job_without_a_leader_has_only_some_core_families() -> None:
     assert all({*CORE} - each and {*CORE} & each for each in jobs)
 
 
+def plan_usual_jobs(system: str, count: int) -> list[Settings]:
+    plan = unaimed.make_plan(system, "10m", "lockstep" if system == "dynamo" else None, lambda _: None)
+    planner, jobs = Planner(plan, 1, [], Counter()), []
+    for _ in range(count):
+        jobs.append(job := planner.choose(()))
+        planner.add(passes(job))
+    return [each.settings for each in jobs]
+
+
+def test_without_a_leader_a_campaign_begins_with_plays_and_then_runs_the_other_workloads_too() -> None:
+    jobs = plan_usual_jobs("dynamo", 20)
+    assert all(each.plays and "partition" in each.nemesis for each in jobs[:5])
+    assert 10 < sum(each.plays for each in jobs) < 18
+    assert {"register", "deletes"} <= {each.workload for each in jobs if not each.plays}
+
+
+def test_a_database_with_a_leader_gets_no_plays() -> None:
+    assert not any(each.plays for each in plan_usual_jobs("txdb", 4))
+
+
 def test_a_family_without_effect_is_repeated_at_once_until_it_has_had_its_tries() -> None:
     def answer(job: Job) -> Outcome:
         return replace(
@@ -97,7 +119,8 @@ def test_the_first_job_of_the_real_server_has_the_faults_that_the_simulator_lack
         "defaults": {"nemesis": "all", "vary": "keys"},
     }
     plan = replace(
-        config.plan(content, name="a", source="a"), shares={("sim", "set"): 0.1, ("lockstep", "set"): 0.9}
+        config.plan(content, name="a", source="a"),
+        shares={config.Search("sim", "set"): 0.1, config.Search("lockstep", "set"): 0.9},
     )
     for seed in range(5):
         planner = Planner(plan, seed, [], Counter())
@@ -161,7 +184,10 @@ def test_a_lagging_family_does_not_rule_out_single_nodes() -> None:
     plan = config.plan(
         {"workloads": "register", "worlds": "lockstep", "defaults": etcd}, name="a", source="a"
     )
-    planner, sizes = Planner(replace(plan, shares={("lockstep", "register"): 1}), 9, [], Counter()), []
+    planner, sizes = (
+        Planner(replace(plan, shares={config.Search("lockstep", "register"): 1}), 9, [], Counter()),
+        [],
+    )
     while len(sizes) < 11 and (job := planner.choose(())):
         planner.add(replace(passes(job), coverage=effects))
         sizes.append(job.settings.nodes)
@@ -257,7 +283,7 @@ def test_the_figures_of_a_night_leave_out_what_the_options_of_a_job_have_given_u
 def test_the_jobs_of_the_server_are_small_and_short_and_break_its_links_and_disks(monkeypatch, replicas):
     monkeypatch.setattr(find_world("lockstep"), "why_unavailable", classmethod(lambda _: ""))
     plan = unaimed.make_plan("dynamo", "1h", None, lambda _: None, options={"n": replicas})
-    server = next(each for each in plan.configurations if each.world == "lockstep")
+    server = next(each for each in plan.configurations if each.world == "lockstep" and not each.plays)
     for job in (draw_settings(replace(server, seed=seed)) for seed in range(6)):
         assert job.nodes == replicas and {"partition", "power"} <= {*job.nemesis}
         assert job.time_seconds <= server.time_seconds / 2
