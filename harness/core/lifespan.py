@@ -55,7 +55,9 @@ class Lifespan:
             if self._metrics is not None:
                 sampling += [
                     world.spawn(
-                        samples.collect(world, node, self._metrics.take, session.test.time_ns),
+                        samples.collect(
+                            world, node, self._metrics.take, session.test.time_ns, is_dense=session.test.dense
+                        ),
                         name=f"metrics-{node}",
                     )
                     for node in world.nodes

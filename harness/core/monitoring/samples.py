@@ -16,8 +16,8 @@ from sunder.history.journal import UNDECODABLE, Mask
 FILE = "metrics.jsonl"
 PERIOD_NS = 500_000_000
 """The time between two samples. In a long run, it is a multiple of this."""
-ROUNDS_MAX = 1_000
-"""The number of samples of each node in a long run."""
+ROUNDS_MAX, DENSE_ROUNDS_MAX = 1_000, 30
+"""The number of samples of each node in a long run, and in a dense one, whose CPU time belongs to the search."""
 LINE_BYTES_MAX = 64 << 20
 VALUES_MAX = 2_000_000
 CACHED_SERIES_MAX = 1 << 16
@@ -89,9 +89,12 @@ def _parse_line(line: str) -> tuple[str, float, bool]:
     return f"{sample.name}{{{labels}}}" if labels else sample.name, value, sample.timestamp is not None
 
 
-async def collect(world: RunningWorld, node: str, take: Callable[[Sample], None], planned_ns: int) -> None:
+async def collect(
+    world: RunningWorld, node: str, take: Callable[[Sample], None], planned_ns: int, *, is_dense: bool = False
+) -> None:
     """Samples the metrics of a node until the task is cancelled. Does nothing if the system has no metrics."""
-    period_ns = PERIOD_NS * max(1, -(-planned_ns // (ROUNDS_MAX * PERIOD_NS)))
+    rounds_max = DENSE_ROUNDS_MAX if is_dense else ROUNDS_MAX
+    period_ns = PERIOD_NS * max(1, -(-planned_ns // (rounds_max * PERIOD_NS)))
     due_ns = world.now_ns()
     while True:
         asked_ns = world.now_ns()

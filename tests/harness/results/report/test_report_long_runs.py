@@ -86,7 +86,8 @@ def test_only_the_lines_around_an_anomaly_are_read_from_a_long_log(soak: Soak, h
     assert [line.text for line in read.between(times[0] - 200 * SECOND, times[1] + 200 * SECOND)] == expected
 
 
-def test_a_weekend_has_a_thousand_samples_of_metrics_and_true_rates():
+@pytest.mark.parametrize(("is_dense", "count"), [(False, 1_000), (True, 30)])
+def test_a_weekend_has_few_samples_of_metrics_and_true_rates(is_dense, count):
     class Scraped(VirtualWorld):
         async def scrape(self, node: str) -> bytes:
             return b"dynamo_read_repairs_total %d" % (3 * self.now_ns() // SECOND)
@@ -94,12 +95,14 @@ def test_a_weekend_has_a_thousand_samples_of_metrics_and_true_rates():
     world, taken = Scraped(), list[samples.Sample]()
 
     async def weekend() -> None:
-        task = world.spawn(samples.collect(world, "n1", taken.append, 60 * HOUR * SECOND), name="metrics")
+        task = world.spawn(
+            samples.collect(world, "n1", taken.append, 60 * HOUR * SECOND, is_dense=is_dense), name="metrics"
+        )
         await world.sleep(60 * HOUR * SECOND - 1)
         task.cancel()
 
     world.run(weekend())
-    assert 1_000 <= len(taken) <= 1_001
+    assert count <= len(taken) <= count + 1
     [chart] = metrics.charts(taken)
     assert chart.values[1:] == pytest.approx([3] * (len(taken) - 1), rel=0.01)
 
