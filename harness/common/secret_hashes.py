@@ -14,10 +14,14 @@ MARK = "*"
 """Ends the hash of something from which a secret was left out."""
 
 
+def may_have_secrets(name: str | PurePath) -> bool:
+    """Whether `blank` looks into a file with this name."""
+    return PurePath(name).suffix in (".py", ".sh") or secret_names.is_settings_file(name)
+
+
 def blank(name: str | PurePath, content: bytes) -> bytes:
     """Returns a file with settings, or a script, with MASK in the place of each secret. Other files stay as they are."""
-    is_script = PurePath(name).suffix in (".py", ".sh")
-    if len(content) > BYTES_MAX or not (is_script or secret_names.is_settings_file(name)):
+    if len(content) > BYTES_MAX or not may_have_secrets(name):
         return content
     return masking.blank(content, masking.find_in_file(name, content.decode(errors="replace")))
 

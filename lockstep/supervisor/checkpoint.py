@@ -10,6 +10,7 @@ import stat
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
 
@@ -29,6 +30,7 @@ KEPT = 8
 """The number of checkpoints in the cache. Each has about 50 MB."""
 
 MAP_FIXED, SYSCALL_BYTES = 0x10, 2
+PRIVATE = mmap.MAP_PRIVATE | MAP_FIXED
 REGION = re.compile(r"(?m)^(\w+)-(\w+) (\S+) (\w+) \S+ \S+ *(.*)\n(?:.*\n)*?Anonymous: +(\d+)")
 """Matches an entry of /proc/PID/smaps."""
 
@@ -102,8 +104,11 @@ class Checkpoints:
         if any(saved.stamps[path] != stamp for path, stamp in self._stamp(thread, saved.stamps)):
             return
         thread.registers[RIP] = clock.SCRATCH_CODE  # the program's own code is about to be replaced
-        for region in saved.regions:
-            _restore_region(thread, region)
+        for name, regions in groupby(saved.regions, lambda each: each.name if each.content is None else ""):
+            if name:
+                _map_file(thread, name, regions)
+            else:
+                _restore_contents(thread, regions)
         thread.registers[:] = saved.registers
         thread.save_registers()
         thread.process.next_mapping, thread.exit_futex = saved.next_mapping, saved.exit_futex
@@ -134,23 +139,28 @@ def _read_regions(thread: Thread) -> Iterator[Region]:
             yield Region(start, end, bits, name, int(offset, 16), content)
 
 
-def _restore_region(thread: Thread, region: Region) -> None:
-    def call(number: Call, *arguments: int) -> int:
-        result = thread.inject(number, *arguments)
-        assert result >= 0, (number, region.name, result)
-        return result
+def _map_file(thread: Thread, name: str, regions: Iterable[Region]) -> None:
+    thread.memory.write(clock.SCRATCH, os.fsencode(name) + b"\0")
+    fd = _call(thread, Call.open, clock.SCRATCH, os.O_RDONLY)
+    for each in regions:
+        _call(thread, Call.mmap, each.start, each.end - each.start, each.rights, PRIVATE, fd, each.offset)
+    _call(thread, Call.close, fd)
 
-    place, private = (region.start, region.end - region.start, region.rights), mmap.MAP_PRIVATE | MAP_FIXED
-    if region.content is None:
-        thread.memory.write(clock.SCRATCH, os.fsencode(region.name) + b"\0")
-        fd = call(Call.open, clock.SCRATCH, os.O_RDONLY)
-        call(Call.mmap, *place, private, fd, region.offset)
-        call(Call.close, fd)
-        return
-    if region.name == "[heap]":
-        call(Call.brk, region.end)
-    elif region.name == "[stack]":  # it grows only when the process itself writes there
-        call(Call.getcwd, region.start, clock.PAGE_BYTES)
-    else:
-        call(Call.mmap, *place, private | mmap.MAP_ANONYMOUS, -1, 0)
-    thread.memory.write(region.start, region.content)
+
+def _restore_contents(thread: Thread, regions: Iterable[Region]) -> None:
+    for each in regions:
+        assert each.content is not None, each
+        if each.name == "[heap]":
+            _call(thread, Call.brk, each.end)
+        elif each.name == "[stack]":  # it grows only when the process itself writes there
+            _call(thread, Call.getcwd, each.start, clock.PAGE_BYTES)
+        else:
+            place = each.start, each.end - each.start, each.rights
+            _call(thread, Call.mmap, *place, PRIVATE | mmap.MAP_ANONYMOUS, -1, 0)
+        thread.memory.write(each.start, each.content)
+
+
+def _call(thread: Thread, number: Call, *arguments: int) -> int:
+    result = thread.inject(number, *arguments)
+    assert result >= 0, (number, arguments, result)
+    return result

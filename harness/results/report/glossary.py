@@ -99,5 +99,7 @@ def render(*parts: Markup) -> Markup:
 
 
 def _is_used(term: str, words: str) -> bool:
+    if term not in words and term not in _OTHER_FORMS:  # this is far faster than the search
+        return False
     forms = "|".join(filter(None, (f"{term}s?", _OTHER_FORMS.get(term))))
     return re.search(rf"(?<![a-z-])(?:{forms})(?![a-z-])", words) is not None

@@ -64,6 +64,8 @@ def summarize(end: End) -> dict[str, str]:
 
 def _hash_without_secrets(file: Path) -> str:
     """Returns "" unless this is a file with a secret."""
+    if not secret_hashes.may_have_secrets(file):
+        return ""
     content = masking.read_settings(file).encode()
     blanked = secret_hashes.blank(file, content)
     return "" if blanked == content else secret_hashes.mark(xxh3_64_hexdigest(blanked), is_blanked=True)
@@ -114,12 +116,17 @@ def _list_own_folders() -> tuple[str, ...]:
     return tuple(f"{each}/" for each in folders)
 
 
+@cache
+def _is_own(path: str) -> bool:
+    return os.path.realpath(path).startswith(_list_own_folders())
+
+
 def _name_group(path: str) -> str:
     if package := PACKAGE.match(path):
         return f"the Python package {package[1]}" if package[1] else package[2]
     if java := JAVA.match(path):
         return java[1] or f"the jars in {os.path.dirname(path)}"
-    if os.path.realpath(path).startswith(_list_own_folders()):
+    if _is_own(path):
         return "sunder"
     return str(Path(path).relative_to(Path.cwd())) if Path(path).is_relative_to(Path.cwd()) else path
 

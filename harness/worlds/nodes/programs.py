@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Mapping, Sequence
 from copy import copy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import filterfalse
 from pathlib import Path, PurePosixPath
 
@@ -69,6 +69,9 @@ class Programs:
     cluster: ClusterView
     world: World
     database: Database
+    _contents: dict[Path, tuple[tuple[int, int], bytes]] = field(
+        default_factory=dict[Path, tuple[tuple[int, int], bytes]], repr=False, compare=False
+    )
 
     def build(self, node: str, addresses: Mapping[str, str]) -> Program:
         """Returns the program of a node. `addresses` has the address of every node that clients use.
@@ -163,9 +166,16 @@ class Programs:
             if isinstance(file, Path) and file.is_dir():
                 trees[path] = file
             else:
-                content = file.read_bytes() if isinstance(file, Path) else file
+                content = self._read(file) if isinstance(file, Path) else file
                 files[path] = content.encode() if isinstance(content, str) else content
         return files, trees
+
+    def _read(self, file: Path) -> bytes:
+        """Reads a file once while it stays the same, because all nodes get the same large program."""
+        stamp = (status := file.stat()).st_size, status.st_ctime_ns
+        if self._contents.get(file, (None,))[0] != stamp:
+            self._contents[file] = stamp, file.read_bytes()
+        return self._contents[file][1]
 
     def _call[Answer](
         self, method: Callable[[Node, Sequence[Node]], Answer], own: Node, nodes: Sequence[Node]
