@@ -25,6 +25,8 @@ EVENTS_BYTES = 5_000
 
 
 def start_job(project: Project) -> subprocess.Popen[str]:
+    with (project.folder / "client.py").open("a") as client:  # otherwise, the job would stop at its proof
+        client.write('\nsunder.CHECKERS["linearizability"].needs_final_reads = True\n')
     running = project.start("campaign", "--workers", "1", "--no-shrink")
     histories = "*/*/history.jsonl.gz"
     wait_for(lambda: any(each.stat().st_size > EVENTS_BYTES for each in project.results.glob(histories)))

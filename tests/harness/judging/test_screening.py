@@ -26,6 +26,6 @@ def test_the_end_of_a_round_makes_only_its_own_keys_due():
     assert list_due(read("aaabbb") + end, read("b"), end) == ["ab", "", "b"]
 
 
-def test_an_observation_makes_the_keys_due_that_it_names():
+def test_an_observation_counts_for_the_keys_that_it_names():
     stored, digest = probe("stored", {"a": [1]}, "n1"), probe("digest", {"0-7": "f3"}, "n1")
     assert list_due(read("ab"), stored, digest, probe("invariant", {}, key="b")) == ["ab", "a", "", "b"]
