@@ -188,8 +188,15 @@ class FaultTimeline:
         """
         starts = self._starts.get(node, [])
         for start in starts[bisect_left(starts, since_ns, key=_completed_ns) :][:1]:
-            return Span(start.invoke.time, self._find_healed_ns(start, node))
+            if (place := (start.index, node)) not in self._start_spans:
+                self._start_spans[place] = Span(start.invoke.time, self._find_healed_ns(start, node))
+            return self._start_spans[place]
         return Span(NEVER, NEVER)
+
+    @cached_property
+    def _start_spans(self) -> dict[tuple[int, Subject], Span]:
+        """The results of `find_start`, which some checkers call for each look at a replica."""
+        return {}
 
     def find_wipe_ns(self, episode: Episode) -> int:
         """Returns when the node of an episode next got an empty disk."""

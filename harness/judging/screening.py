@@ -28,6 +28,8 @@ class Screening:
         """The operations of clients on each key, and the observations that name it."""
         self._asked: dict[tuple[str, str | None], Op] = {}
         """The latest invocation of each kind of observation on each node."""
+        self._shown: dict[tuple[str, str | None, Any], Any] = {}
+        """What each of them has last shown of each key."""
         self._judged: dict[Any, int] = {}
         """How many events each key had when it was last due."""
         self._unsettled: dict[Any, None] = {}
@@ -56,17 +58,22 @@ class Screening:
         return [*self._steps, *(_narrow(each, due) for each in events.values())] if due else []
 
     def _note_observation(self, event: Op) -> list[Any]:
-        """Adds an observation to the keys of clients that it names, and returns these."""
+        """Adds an observation to the keys of clients that it names. Returns those of which it shows something new."""
         if event.type == "invoke":
             self._asked[event.f, event.node] = event
             return []
         if (asked := self._asked.pop((event.f, event.node), None)) is None:
             return []
-        named = [event.key] if event.key is not None else as_mapping(event.value)
-        keys = [key for key in named if key in self._events]
-        for key in keys:
-            self._events[key] += asked, event
-        return keys
+        changed: list[Any] = []
+        for key, shown in (
+            as_mapping(event.value) if event.key is None else {event.key: event.value}
+        ).items():
+            if key in self._events:
+                self._events[key] += asked, event
+                if self._shown.get(place := (event.f, event.node, key)) != shown:
+                    self._shown[place] = shown
+                    changed.append(key)
+        return changed
 
 
 def _narrow(event: Op, keys: dict[Any, None]) -> Op:

@@ -29,3 +29,8 @@ def test_the_end_of_a_round_makes_only_its_own_keys_due():
 def test_an_observation_counts_for_the_keys_that_it_names():
     stored, digest = probe("stored", {"a": [1]}, "n1"), probe("digest", {"0-7": "f3"}, "n1")
     assert list_due(read("ab"), stored, digest, probe("invariant", {}, key="b")) == ["ab", "a", "", "b"]
+
+
+def test_an_observation_without_news_makes_no_key_due():
+    end, stored = call(NEMESIS, SETTLE, {}), probe("stored", {"a": [1]}, "n1")
+    assert list_due(read("a") + stored + end, stored * 3 + end) == ["a", ""]
