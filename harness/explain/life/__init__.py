@@ -15,6 +15,7 @@ questions    asks for a mistake that has left no wrong record; each answer is a 
   restarts   a change that a restart has undone
   reads      an answer without the write
   waits      where the time went while a replica was behind
+fate         says who acknowledged the write, which faults it met, and who missed or lost it
 files        follows copies through the files of a node, for saving (a step of a change log) and durability (any write)
 drawing      makes the picture, for a red run or for a green one
   graph      chooses the versions around the failure

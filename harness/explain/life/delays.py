@@ -51,8 +51,9 @@ def find_wait(trail: Trail, lacking: str, faults: Sequence[FaultSpan]) -> Mistak
 
 def find_begin(trail: Trail, lacking: str) -> Moment | None:
     """Returns the moment since which the replica has been behind: its loss of the write, or else the first copy."""
-    lost = (e for e in trail.moments[::-1] if e.node == lacking and trail.has(e.was.record))
-    return next(lost, None) or next(filter(trail.is_gain, trail.moments), None)
+    moments = [each for each in trail.moments if not trail.is_early(each)]
+    lost = (e for e in moments[::-1] if e.node == lacking and trail.has(e.was.record))
+    return next(lost, None) or next(filter(trail.is_gain, moments), None)
 
 
 def find_calm_ns(faults: Sequence[FaultSpan], end_ns: int) -> int:

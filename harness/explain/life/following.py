@@ -12,6 +12,7 @@ from sunder.harness.explain.life import durability
 from sunder.harness.explain.life.contradictions import find_wrong_item
 from sunder.harness.explain.life.drawing import draw_failure
 from sunder.harness.explain.life.dynamo.change_log import find_violation, list_differing_keys
+from sunder.harness.explain.life.fate import Fate
 from sunder.harness.explain.life.first_wrong import find_first_wrong
 from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.questions import explain_violation, find_later_mistake
@@ -28,15 +29,30 @@ INCOMPLETE = "The capture lacks a part of this key's life, so no step of it coun
 
 def follow_value(case: Case, polls: Sequence[Event] = ()) -> Finding:
     """`polls` has what real nodes have answered to the inspector."""
-    if has_change_log(case):
-        return _find_wrong_replica(case, find_trail(case, polls, None), None)
-    if _has_wrong_replica(case):
-        search = _search_files(case, case.end_ns) if case.anomaly.checker != Convergence.name else None
-        return _find_wrong_replica(case, find_trail(case, polls, search and search.ledger), search)
+    if has_change_log(case) or _has_wrong_replica(case):
+        needs_files = not has_change_log(case) and case.anomaly.checker != Convergence.name
+        search = _search_files(case, case.end_ns) if needs_files else None
+        trail = find_trail(case, polls, search and search.ledger)
+        return _add_fate(case, trail, _find_wrong_replica(case, trail, search))
     found = responses.find(case) if case.wrong else Finding(node=case.anomaly.node, at_ns=case.end_ns)
     if search := _search_files(case, found.at_ns):
         found = durability.find(case, search, found)
-    return _add_life(case, find_trail(case, polls, search and search.ledger), found)
+    trail = find_trail(case, polls, search and search.ledger)
+    found = _add_life(case, trail, found)
+    return _add_fate(case, trail, found) if is_eventual(case.run.history) else found
+
+
+def _add_fate(case: Case, trail: Trail | None, found: Finding) -> Finding:
+    """Makes the first clue name the missed write, its nodes and its faults. A decisive event stays in front."""
+    if trail is None or (fate := Fate.of(trail, case.faults)) is None:
+        return found
+    first, *others = found.clues or [""]
+    if trail.subject.name in first and all(each.label in first for each in fate.faults):
+        return found
+    clues = (
+        [f"{first} {fate.describe()}".lstrip(), *others] if found.node else [fate.describe(), *found.clues]
+    )
+    return replace(found, clues=clues)
 
 
 def _has_wrong_replica(case: Case) -> bool:

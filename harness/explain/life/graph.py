@@ -7,7 +7,7 @@ from typing import Any
 from sunder.checkers.registers.version_graph import Graph
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import plain, seconds
-from sunder.harness.explain.life.subject import Subject, list_shown
+from sunder.harness.explain.life.subject import REPLICA_READS, Subject, list_shown
 from sunder.harness.explain.life_picture import Box
 from sunder.history.history import History, Operation
 
@@ -105,7 +105,7 @@ def _draw(
             )
         )
     if seen is not None:
-        who = f"{plain(seen.node, 12)} holds" if seen.f == "replica" else f"{seen.f} returns"
+        who = f"{plain(seen.node, 12)} holds" if seen.f in REPLICA_READS else f"{seen.f} returns"
         values = f"{len(shown)} siblings" if shown[SHOWN_MAX:] else ", ".join(plain(e, 12) for e in shown)
         parents = tuple(sorted({places[each] for each in shown if each in places}))
         note = seconds(seen.end_ns) + (f"; {len(parents)} drawn" if len(parents) < len({*shown}) else "")

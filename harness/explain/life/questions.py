@@ -26,6 +26,7 @@ from sunder.harness.explain.life.quorums import find_unstored_write, find_weak_a
 from sunder.harness.explain.life.replica_lanes import Trail
 from sunder.harness.explain.life.restarts import explain_restart, list_damages
 from sunder.harness.explain.life.stale_reads import describe_unrepaired, find_wrong_answer
+from sunder.harness.explain.life.subject import REPLICA_READS
 from sunder.harness.explain.life.words import describe_moment, describe_time, describe_writes
 from sunder.harness.explain.run.fault_spans import FaultSpan
 
@@ -66,7 +67,7 @@ def explain_violation(trail: Trail, faults: Sequence[FaultSpan], kind: str, at: 
 
 def _find_failed_repair(trail: Trail, faults: Sequence[FaultSpan]) -> Iterator[Mistake]:
     subject, state = trail.subject, trail.lanes.find_state(trail.subject.end_ns)
-    if subject.seen and subject.seen.f != "replica" and not subject.seen.meta.get("final"):
+    if subject.seen and subject.seen.f not in REPLICA_READS and not subject.seen.meta.get("final"):
         return  # replicas may be behind for a while
     behind = [node for node in trail.lanes.primaries if node in state and not trail.has(state[node].record)]
     for lacking in ([subject.lacking] if subject.lacking else behind)[:1]:

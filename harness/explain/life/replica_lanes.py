@@ -146,6 +146,8 @@ class Source:
     """The nodes that must keep the key, if the history does not name them."""
     logs_first: bool = False
     """Whether the node that gets a put usually writes it to its disk before any other node does."""
+    reads: Sequence[Moment] = ()
+    """All replica reads, also those that show no change."""
     lacks: str = ""
     """Says what this source cannot show."""
 
@@ -301,6 +303,8 @@ class Trail:
     def is_loss(self, moment: Moment) -> bool:
         """Whether this step takes the write from the node: from its record, or from its last hint with the write for some target."""
         was, now = moment.was, moment.now
+        if self.is_early(moment):
+            return False
         if self.has(was.record) and not self.has(now.record):
             # A truncated clock cannot show that a delete has covered the value.
             return not (now.record.is_truncated and may_be_removed(self.graph, self.subject.value))
@@ -308,6 +312,11 @@ class Trail:
             return False
         targets = {target for target, _ in was.hints}
         return any(self.is_hinted(was, target) and not self.is_hinted(now, target) for target in targets)
+
+    def is_early(self, moment: Moment) -> bool:
+        """Whether a moment precedes the write. Its record may still seem to have it, such as that of a put without an answer."""
+        write = self.subject.write
+        return write is not None and moment.latest_ns < write.invoke.time
 
     def is_hinted(self, held: Held, target: str) -> bool:
         return any(each == target and self.has(hint) for each, hint in held.hints[::-1])

@@ -6,9 +6,10 @@ from itertools import chain, islice
 from msgspec.structs import replace
 
 from sunder.harness.common.wording import join_items, plain
+from sunder.harness.explain.life.fate import Fate
 from sunder.harness.explain.life.mistake import Mistake, Place
 from sunder.harness.explain.life.replica_lanes import Held, Moment, Trail
-from sunder.harness.explain.life.subject import list_shown
+from sunder.harness.explain.life.subject import REPLICA_READS, list_shown
 from sunder.harness.explain.life.words import describe_step
 from sunder.harness.explain.life_picture import Copy, Row
 from sunder.harness.explain.run.fault_spans import FaultSpan, rank_faults
@@ -119,7 +120,9 @@ class Rows:
             shown = [plain(each, 20) for each in subject.sort(list_shown(op, subject.graph.key) or ())]
             values = join_items(shown, 4) or "no value"
             text = (
-                f"shows {values} to sunder's probe" if op.f == "replica" else f"returns {values} to a {op.f}"
+                f"shows {values} to sunder's probe"
+                if op.f in REPLICA_READS
+                else f"returns {values} to a {op.f}"
             )
             yield Row(at_ns=op.end_ns, node=op.node or "", text=text, kind="witness")
         if subject.lacking and subject.seen is None:
@@ -150,7 +153,9 @@ class Rows:
         during = (e for e in self._faults if e.start_ns <= end_ns and e.find_last_ns() >= begin_ns)
         own = [each for each in during if nodes & {*each.effects}]
         own += (each for each in crashes[-1:] if each not in own)
-        return rank_faults(own, periods_ns, node)[:FAULTS_MAX]
+        met = fate.faults if (fate := Fate.of(trail, self._faults)) else []
+        ranked = (*met, *rank_faults(own, periods_ns, node))
+        return [*{each.line: each for each in ranked}.values()][:FAULTS_MAX]
 
     def _word_faults(self, faults: Sequence[FaultSpan], last_ns: int) -> Iterator[Row]:
         for each in sorted(faults, key=FaultSpan.find_last_ns):

@@ -13,9 +13,12 @@ from sunder.checkers.verdict import Anomaly
 from sunder.harness.common.wording import items, plain
 from sunder.history.history import NEVER, History, Operation
 from sunder.history.values import as_mapping
-from sunder.timeline.observations import read_observation
+from sunder.timeline.observations import STORED, read_observation
 
 SIBLINGS_MAX = 200
+
+REPLICA_READS = "replica", STORED
+"""The probes that show what one node holds: at the end of a run, and while it lasts."""
 
 ABOUT_OLD_VALUES = Siblings.name, Resurrection.name
 
@@ -59,9 +62,10 @@ class Subject:
 
 def list_shown(op: Operation, key: Any) -> Sequence[Any] | None:
     """Returns the values of a key that a reply or a probe shows. None if it says nothing about them."""
-    if op.type != "ok" or (op.f != "replica" and op.key != key):
+    is_about_key = key in as_mapping(op.value) if op.f == STORED else op.f == "replica" or op.key == key
+    if op.type != "ok" or not is_about_key:
         return None
-    if op.f in ("get", "replica"):
+    if op.f in ("get", *REPLICA_READS):
         shown = op.value if op.f == "get" else as_mapping(op.value).get(key)
     elif (shown := op.meta.get("returned")) is None:
         return None
@@ -81,7 +85,17 @@ def read_lag(witness: Sequence[Operation]) -> Measurement | None:
     return next((each for each in times if each.last), None)
 
 
-def find_subject(graph: Graph, anomaly: Anomaly, witness: Sequence[Operation], end_ns: int) -> Subject:
+def list_replaced(graph: Graph, write: Operation, *, keeps_siblings: bool) -> list[Any]:
+    """Returns the values that a write has replaced directly. Without siblings, a delete needs no context for that."""
+    if keeps_siblings or write.f != "delete":
+        return [*graph.covers(write)]
+    earlier = (value for value, put in reversed(graph.puts.items()) if put.possible and put.end < write.index)
+    return [*dict.fromkeys((*graph.covers(write), *earlier))]
+
+
+def find_subject(
+    graph: Graph, anomaly: Anomaly, witness: Sequence[Operation], end_ns: int, *, keeps_siblings: bool
+) -> Subject:
     """Returns what went wrong with the key of `graph`. `witness` has the requests and probes of the anomaly's proof.
 
     One answer may both lack a write and show an old value, and a truncated clock may excuse the latter. So the anomaly
@@ -93,13 +107,16 @@ def find_subject(graph: Graph, anomaly: Anomaly, witness: Sequence[Operation], e
         views = []
     # The reply to a put shows only what its coordinator has, so it may rightly lack a write. It counts as a read only
     # if the proof ends with it.
-    reads = [(op, shown) for op, shown in views if op.f in ("get", "replica") or op.end_ns == end_ns]
-    old, missing = _find_false_siblings(graph, writes, views), _find_missing(graph, writes, reads, views)
+    reads = [(op, shown) for op, shown in views if op.f in ("get", *REPLICA_READS) or op.end_ns == end_ns]
+    old = _find_false_siblings(graph, writes, views)
+    missing = _find_missing(graph, writes, reads, views, keeps_siblings=keeps_siblings)
     found = chain(old, missing) if anomaly.checker in ABOUT_OLD_VALUES else chain(missing, old)
     if subject := next(found, None):
         return subject
     write = max(writes, key=lambda op: op.index) if writes and not (reads and writes[-1].possible) else None
-    deleted = next(iter(graph.covers(write)), None) if write and write.f == "delete" else None
+    deleted = None
+    if write and write.f == "delete":
+        deleted = next(iter(list_replaced(graph, write, keeps_siblings=keeps_siblings)), None)
     is_known = write and (write.f == "put" or deleted is not None)
     seen = reads[0][0] if reads else None
     return Subject(graph=graph, write=write if is_known else None, old=deleted, seen=seen, end_ns=end_ns)
@@ -123,16 +140,24 @@ def _find_false_siblings(
 
 
 def _find_missing(
-    graph: Graph, writes: Sequence[Operation], reads: Sequence[View], views: Sequence[View]
+    graph: Graph,
+    writes: Sequence[Operation],
+    reads: Sequence[View],
+    views: Sequence[View],
+    *,
+    keeps_siblings: bool,
 ) -> Iterator[Subject]:
     for seen, shown in reads:
         before = {
-            value: op for op, values in views if op.end < seen.index and op.f != "replica" for value in values
+            value: op
+            for op, values in views
+            if op.end < seen.index and op.f not in REPLICA_READS
+            for value in values
         }
         candidates = sorted(writes, key=lambda op: (op.end > seen.index, op.f == "delete", op.index))
         candidates += [graph.puts[value] for value in before if value in graph.puts]
         for write in (each for each in candidates if each.index < seen.index and each.possible):
-            replaced = graph.closure(graph.covers(write))
+            replaced = graph.closure(list_replaced(graph, write, keeps_siblings=keeps_siblings))
             old = next((each for each in shown if each in replaced), None)
             value = write.invoke.value
             if graph.descent.find_missing([value], shown) if write.f == "put" else old is not None:
@@ -141,7 +166,7 @@ def _find_missing(
                     write=write,
                     old=old,
                     seen=seen,
-                    lacking=seen.node or "" if seen.f == "replica" else "",
+                    lacking=seen.node or "" if seen.f in REPLICA_READS else "",
                     end_ns=seen.end_ns,
                     earlier=before.get(value) if write.f == "put" else None,
                 )

@@ -10,7 +10,7 @@ from sunder.harness.explain.life.replica_lanes import Lanes, Trail
 from sunder.harness.explain.life.saving import list_durable_copies
 from sunder.harness.explain.life.sources import choose_source
 from sunder.harness.explain.life.sources.copies import Ledger
-from sunder.harness.explain.life.subject import Subject, find_subject, list_requests, read_lag
+from sunder.harness.explain.life.subject import Subject, find_subject, list_replaced, list_requests, read_lag
 from sunder.history.capture import Event
 from sunder.history.history import NEVER, Malformed, TooLarge, Undecidable
 
@@ -36,7 +36,9 @@ def find_trail(case: Case, polls: Sequence[Event], copies: Ledger | None) -> Tra
     if not isinstance(key, int | str) or key not in graphs or not graphs[key].puts:
         return None
     lanes = Lanes(history, key, case.events, choose_source(case, graphs, key, polls, copies))
-    subject = replace(find_subject(graphs[key], anomaly, list_requests(history, proof), end_ns), lag=lag)
+    requests = list_requests(history, proof)
+    subject = find_subject(graphs[key], anomaly, requests, end_ns, keeps_siblings=lanes.keeps_siblings)
+    subject = replace(subject, lag=lag)
     if not (lanes.keeps_siblings or lanes.source.is_change_log) and case.write in graphs[key].puts.values():
         subject = replace(subject, write=case.write)  # any earlier write is rightly missing too
     # A broken invariant names all values of a record.
@@ -59,13 +61,14 @@ def _find_lacked_write(lanes: Lanes, subject: Subject, before_ns: int) -> Subjec
     ]
     latest = sorted(writes, key=lambda op: (op.type != "ok", -op.index))[:WRITES_MAX]
     for write in sorted(latest, key=lambda op: (op.type != "ok", op.index)):
-        replaced = own.closure(own.covers(write))
+        direct = list_replaced(own, write, keeps_siblings=lanes.keeps_siblings)
+        replaced = own.closure(direct)
         for node in [subject.lacking] if subject.lacking else lanes.primaries:
             if node not in state:
                 continue
             old = next((each for each in state[node].record.values if each in replaced), None)
             if write.f == "delete" and old is None:
-                old = next(iter(own.covers(write)), None)
+                old = next(iter(direct), None)
             seen = subject.seen if subject.seen and subject.seen.node == node else None
             trail = Trail(lanes, replace(subject, write=write, old=old, lacking=node, seen=seen))
             if trail.list_copies(state) and not trail.has(state[node].record):

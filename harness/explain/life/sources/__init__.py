@@ -6,7 +6,7 @@
 | polls         | the built-in store on real nodes       | its steps, except for the last ones before a crash        |
 | records       | an eventual store in lockstep          | the values in each write to a disk, and in replica reads  |
 | copies        | any database in lockstep               | when the files of a node got and lost one write           |
-| replica reads | a client with the method `read_replica`| the values of each replica, about twice a second          |
+| replica reads | a client with the method `read_replica`| the values of each replica after writes, starts and heals |
 """
 
 from bisect import bisect_left
@@ -38,6 +38,10 @@ NO_EVIDENCE = (
 NO_RECORDS = (
     "sunder finds no records in the nodes' files that have a key and then all its values as decimal text. If the database "
     "compresses or encrypts them, turn that off. Or give the client the method `read_replica`, and run the database in containers."
+)
+ONLY_LOOKS = (
+    "sunder finds no records of this key in the nodes' files. The lanes show what replica reads have found, so they lack "
+    "the states between two reads."
 )
 NO_BODIES = (
     "sunder cannot tell a cart or a set from its elements in the files. Try the workload `register` too."
@@ -78,12 +82,12 @@ def choose_source(
         has_bodies = any(each.parent is not None for each in graphs[key].puts.values())
         if not has_bodies and (source := _read_records(case, graphs, key, reads)):
             return source
-        lacks = NO_BODIES if has_bodies else NO_RECORDS
+        lacks = NO_BODIES if has_bodies else ONLY_LOOKS if reads else NO_RECORDS
     if copies and copies.write.key == key and (moments := copies.list_moments()):
         return Source("copies", moments, lacks=lacks)
     replicas = [*{each.node for each in reads}]
     lacks = lacks or ("" if events else ONLY_READS if reads else NO_EVIDENCE)
-    return Source("replica reads", _add_unseen(reads), replicas=replicas, lacks=lacks)
+    return Source("replica reads", _add_unseen(reads), replicas=replicas, reads=reads, lacks=lacks)
 
 
 def _read_records(
@@ -102,7 +106,12 @@ def _read_records(
     replicas = {each.node for each in reads} or (nodes if disks.usual_copies == len(nodes) else ())
     lacks = "" if replicas else NO_REPLICAS
     return Source(
-        "records", _add_unseen(moments), replicas=[*replicas], logs_first=disks.logs_first, lacks=lacks
+        "records",
+        _add_unseen(moments),
+        replicas=[*replicas],
+        logs_first=disks.logs_first,
+        reads=reads,
+        lacks=lacks,
     )
 
 

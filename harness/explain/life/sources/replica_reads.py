@@ -21,15 +21,15 @@ def list_replica_reads(
 ) -> list[Moment]:
     """Returns the reads in the order of their answers. The `unseen_ns` of each is the time that it took."""
     primaries, found = find_primaries(history).get(key, ()), list[Moment]()
-    for op in (op for op in probes if op.f in ("replica", STORED) and op.type == "ok" and op.node):
+    own = [each for each in polls if each.target == key]
+    # The history has the state at the end later than the poll that read it, so prefer the polls.
+    kinds = (STORED,) if own else ("replica", STORED)
+    for op in (op for op in probes if op.f in kinds and op.type == "ok" and op.node):
         held = as_mapping(op.value)
         if key in held or (op.f == "replica" and op.node in primaries):  # such a probe omits empty keys
             found.append(
                 Moment(op.end_ns, str(op.node), "sighting", _make_record(items(held.get(key)) or ()))
             )
-    # The history has the state at the end later than the poll that read it, so prefer the polls.
-    own = [each for each in polls if each.target == key]
-    found = [] if own else found
     for poll in own:
         with suppress(msgspec.DecodeError):
             (ids, is_truncated), done_ns = _decode(poll.content), poll.done_ns or poll.at_ns
