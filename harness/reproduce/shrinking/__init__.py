@@ -8,7 +8,7 @@ A search has up to six stages, which `_search` lists. A stage takes a shrinker, 
 needs another kind of run, it asks another `Question`, on its own copy of the shrinker.
 
 1. Without a leader, the keys and the rounds of the witness are tried alone (stories.py).
-2. A hang is shrunk with short waits, because each full wait takes long (waits.py). Its stories get short waits too.
+2. Otherwise, a hang is shrunk with short waits, because each full wait takes long (waits.py).
 3. For a campaign, complete runs find the conditions of the bug: its kinds of faults, and its settings.
 4. All passes remove events. Their runs are abridged, where the world can do that.
 5. A complete run confirms the result.
@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from sunder.checkers.registry import find_checker
 from sunder.checkers.verdict import Anomaly
 from sunder.harness.common import progress, screen
 from sunder.harness.common.errors import MachineProblem, UsageError
@@ -195,10 +196,11 @@ def _search(
     deadline = budget.end - pinning_seconds
     with progress.line() as show:
         s = _begin(Oracle(world, budget, show, others), replay, wanted)
-        if _is_hang(s):
-            s = _reduce_with_short_waits(s, deadline, operations_seconds, keeps_kind=keeps_kind)
-        else:
+        # Short waits could make late data look wrong. Only a cluster without service needs them from the start.
+        if not _is_hang(s) or find_checker(s.question.checker).subject != "run":
             s = _tell_story(s, deadline, keeps_kind=keeps_kind)
+        if s.found is None and _is_hang(s):
+            s = _reduce_with_short_waits(s, deadline, operations_seconds)
         if operations_seconds is not None and s.knows_conditions:
             deadline = 0  # the stage with short waits has already spent `operations_seconds`
         elif operations_seconds is not None:
@@ -260,18 +262,14 @@ def _tell_story(s: Shrinker, deadline: float, *, keeps_kind: bool) -> Shrinker:
     return story.asking(abridges=True, keeps_kind=True, wanted=_narrow(s.question.wanted, story.anomaly))
 
 
-def _reduce_with_short_waits(
-    s: Shrinker, deadline: float, operations_seconds: float | None, *, keeps_kind: bool
-) -> Shrinker:
+def _reduce_with_short_waits(s: Shrinker, deadline: float, operations_seconds: float | None) -> Shrinker:
     """Shrinks a draft whose runs wait only briefly for a recovery. Keeps a result only if it also fails with full waits.
 
     The smallest draft may show only a slow recovery, and no hang. Then earlier, larger drafts are tried.
     """
-    whole, draft, test, budget = s, s.asking(has_short_waits=True), s.test, s.budget
+    s, draft, test, budget = copy(s), s.asking(has_short_waits=True), s.test, s.budget
     with budget.until(deadline), budget.within(SHORT_WAITS_SHARE):
-        draft.best = waits.shorten(passes.end_with_witness(s), test)
-        draft = _tell_story(draft, budget.step_end, keeps_kind=keeps_kind)
-        if draft.found or draft.consider(draft.best, "short waits"):
+        if draft.consider(waits.shorten(passes.end_with_witness(s), test), "short waits"):
             draft_deadline = budget.step_end
             if operations_seconds is not None:
                 draft, draft_deadline = _find_conditions(draft, draft_deadline, operations_seconds)
@@ -281,15 +279,13 @@ def _reduce_with_short_waits(
     with budget.until(deadline):
         while place:
             settings, schedule = draft.trail[place - 1]
-            # A loss needs no long fault: the run itself waits for the write.
-            full = schedule if s.anomaly.is_loss else waits.lengthen(schedule, test)
-            if s.accept(s.run(full, "the full waits", settings=settings)):
+            if s.accept(s.run(waits.lengthen(schedule, test), "the full waits", settings=settings)):
                 break
             place //= 2
             budget.check()
     if s.found and place == len(draft.trail):
         s.knows_conditions, s.needed_settings = draft.knows_conditions, draft.needed_settings
-    return s if s.found else s.asking(wanted=whole.question.wanted)
+    return s
 
 
 def _find_conditions(s: Shrinker, deadline: float, operations_seconds: float) -> tuple[Shrinker, float]:

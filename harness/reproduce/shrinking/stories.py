@@ -41,7 +41,7 @@ def list_stories(schedule: Schedule, witness: Witness, pause_ns: int) -> Iterato
     for told in run.choose_rounds():
         if own := run.list_own(told):
             outline, whole = run.keep(told, run.select_essential(told, own)), run.keep(told, own)
-            stories += (told, _remove_last_heals(outline), pause_ns), (told, whole, pause_ns)
+            stories += (told, run.remove_last_heals(outline), pause_ns), (told, whole, pause_ns)
             idle.append((told, whole, NEVER))  # a key may need its long pauses, until its tombstone is gone
         if len(told) == 1:  # other keys may have to fill a log, or share a counter with the key
             others = [o for o in schedule.ops if run.find_round(o) in told]
@@ -67,6 +67,8 @@ class _Run:
         # The witness may end with an event that no schedule lists, such as a crash or the reads after a round.
         earlier = [each for each in self._events if each.time <= witness.end_ns]
         self._last_round = self.find_round(earlier[-1]) if earlier else 0
+        self._look_ns = witness.end_ns if witness.has_look else -1
+        """The heals and checks up to this time must stay, because a look of the witness has followed them."""
 
     def find_round(self, event: pacing.Event) -> int:
         return bisect_left(self._ends, (event.time, event.order))
@@ -114,7 +116,8 @@ class _Run:
             end=self._ends[last][0] if last < len(self._ends) else whole.end,
             keys=(*sorted(each for each in self._keys if isinstance(each, str)),),
         )
-        return edits.remove_last_settle(pacing.reconnect_events(story, whole))
+        story = pacing.reconnect_events(story, whole)
+        return story if story.length_ns <= self._look_ns else edits.remove_last_settle(story)
 
     def _list_reconnections(self, told: Rounds, orders: set[int]) -> Iterator[int]:
         """Yields the request with which a client has noticed that its node had restarted.
@@ -151,11 +154,14 @@ class _Run:
         end_ns = max(0, story.end - (ticks << MOMENT_BITS))
         return replace(moved, end=end_ns, leader_questions=(), skipped_ticks=story.skipped_ticks + ticks)
 
-
-def _remove_last_heals(story: Schedule) -> Schedule:
-    """The end of a run heals everything anyway. A restart stays, because sunder looks at the node right after it."""
-    match edits.in_order(story)[-1:]:
-        case [TimedFault(fault=Heal() as heal) as last] if not isinstance(heal, STARTS):
-            return _remove_last_heals(edits.without(story, [last]))
-        case _:
-            return story
+    def remove_last_heals(self, story: Schedule) -> Schedule:
+        """The end of a run heals everything anyway. A restart stays, because sunder looks at the node right after it."""
+        match edits.in_order(story)[-1:]:
+            case [TimedFault(fault=Heal()) as last] if last.time > self._look_ns:
+                return (
+                    story
+                    if isinstance(last.fault, STARTS)
+                    else self.remove_last_heals(edits.without(story, [last]))
+                )
+            case _:
+                return story

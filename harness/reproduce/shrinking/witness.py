@@ -10,6 +10,7 @@ from sunder.harness.explain.life.subject import read_lag
 from sunder.history.history import NEVER, History
 from sunder.nemeses import pacing
 from sunder.nemeses.schedule import Schedule
+from sunder.timeline.observations import STORED
 
 
 class Witness(msgspec.Struct, frozen=True):
@@ -24,6 +25,8 @@ class Witness(msgspec.Struct, frozen=True):
     """When the run healed its last faults. It is NEVER if the run stopped before that."""
     lagging_key: str | None = None
     """If replicas were too slow to agree: the key that came last. The anomaly itself names none."""
+    has_look: bool = False
+    """Whether it has a look at a replica. Such looks end with the last round."""
 
     @classmethod
     def of(cls, anomaly: Anomaly, history: History, followed: Schedule | None) -> Witness:
@@ -49,4 +52,5 @@ class Witness(msgspec.Struct, frozen=True):
             end_ns=max(((o.complete or o.invoke).time for o in operations), default=0),
             heal_ns=history.event(history.phases["heal"]).time if "heal" in history.phases else NEVER,
             lagging_key=lag.last.key if lag and lag.last else None,
+            has_look=any(o.f == STORED for o in operations),
         )

@@ -105,6 +105,11 @@ def test_slow_convergence_has_the_story_of_the_key_that_came_last():
     assert describe(next(list_stories(WHOLE, witness, SECOND)))[-1] == "put 3"
 
 
+def test_a_story_keeps_the_heal_and_the_checks_during_which_a_replica_has_shown_the_failure():
+    witness = Witness(WITNESS.anomaly, HISTORY, WITNESS.end_ns, NEVER, has_look=True)
+    assert describe(next(list_stories(WHOLE, witness, SECOND)))[-2:] == ["resume", "settle"]
+
+
 @pytest.mark.parametrize(("keeps_kind", "shown"), [(False, "vanished"), (True, "clobbered")])
 def test_shrinking_begins_with_a_story_which_may_show_another_kind_of_loss(monkeypatch, keeps_kind, shown):
     tried = []
