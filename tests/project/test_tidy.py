@@ -64,6 +64,7 @@ def test_every_documented_option_exists() -> None:
         "--replicaof",
         "--seconds",
         "--base",
+        "--arm",
         "--body",
         "--label",
         "--force",

@@ -29,7 +29,6 @@ TERMS = {
     "obligation": "Something that a run must prove. It ends as met, broken or open (undecided). A valid run has met them all.",
     "pin": "A random choice that keeps its value from the failing run, while a new seed decides all others.",
     "planted bug": "A known bug that sunder has put into its built-in database on purpose.",
-    "play": "A short round that tells the story of a few keys, in a store without a leader.",
     "probe": "sunder reads a node's state directly, and not through a client of the workload.",
     "rotation": "A round in which a changing minority of the nodes is always cut off or paused.",
     "round": "A part of a run: faults and load, then a heal, and a check that the cluster has recovered (settled).",

@@ -95,7 +95,6 @@ def test_a_dense_run_knocks_counts_messages_and_ends_with_a_crash(tmp_path: Path
     assert {*knocked[:-1]} == {True, False}
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize(("opening", "is_spared"), [("pass", True), ("ask(self.name, 'hello')", False)])
 def test_checks_that_only_connect_leave_an_idle_node_alone(tmp_path, opening, is_spared) -> None:
     store = Path(__file__).with_name("tiny_store.py").read_text()

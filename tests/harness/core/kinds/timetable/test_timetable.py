@@ -1,6 +1,5 @@
 """On real nodes, faults are injected at their planned times, and are proved beside each other."""
 
-from collections.abc import Mapping
 from itertools import pairwise
 from pathlib import Path
 from types import SimpleNamespace
@@ -8,64 +7,18 @@ from typing import Any
 
 import msgspec
 import pytest
-from building import open_cluster, open_run, run_load
-from virtual_world import VirtualWorld
+from building import run_load
+from slow_world import Timed, prepare
 
 import sunder
-from sunder.harness.core.assembly import Assembly
-from sunder.harness.core.spec.running_world import ON_INJECTED
 from sunder.harness.reproduce import long_runs
 from sunder.history.cluster_state import ClusterState
-from sunder.history.generator import MS, NEVER, SECOND
+from sunder.history.generator import MS, SECOND
 from sunder.history.history import History
 from sunder.history.journal import read_journal
-from sunder.nemeses import PARTITION, PAUSE
-from sunder.nemeses.fault import Action, Evidence, Pause, Resume, tag_of
+from sunder.nemeses import PAUSE
+from sunder.nemeses.fault import Evidence, Pause, Resume
 from sunder.nemeses.schedule import Schedule, TimedFault
-
-
-class Timed(VirtualWorld):
-    """Some steps need some seconds before they take effect, or for their proofs. `injections` has the time of each."""
-
-    def __init__(self, before: Mapping[str, float] = {}, after: Mapping[str, float] = {}) -> None:
-        super().__init__()
-        self._before, self._after = before, after
-        self.injections: list[tuple[str, float]] = []
-        self.paused_ns = NEVER
-
-    async def inject(self, fault: Action, until_ns: int = NEVER) -> Evidence:
-        name = tag_of(fault)
-        if isinstance(fault, Pause) and until_ns != NEVER:
-            name += f" for {(until_ns - self.now_ns()) // MS} ms"
-        await self.sleep(int(self._before.get(name, 0) * SECOND))
-        injected_ns = self.now_ns()
-        self.injections.append((name, round(injected_ns / SECOND, 3)))
-        if isinstance(fault, Pause | Resume):
-            self.paused_ns = injected_ns if isinstance(fault, Pause) else NEVER
-        ON_INJECTED.get()()
-        await self.sleep(int(self._after.get(name, 0) * SECOND))
-        return Evidence(True, "", injected_ns, self.now_ns())
-
-
-def prepare(world: Timed, failover_seconds: float = 0, **settings: Any) -> Assembly:
-    class Client(sunder.Client):
-        timeout_seconds = 0
-
-        async def open(self, node: sunder.Node) -> None: ...
-
-        async def close(self) -> None: ...
-
-        async def write(self, key: str, value: Any = None) -> None:
-            await world.sleep(MS)
-            if 0 <= world.now_ns() - world.paused_ns < failover_seconds * SECOND:
-                raise sunder.Definite("no leader")
-
-        read = write
-
-    database = type(
-        "Toy", (sunder.Database,), {"client": Client, "timing": sunder.Timing(nemesis_interval_seconds=1)}
-    )()
-    return open_run(open_cluster(database, world, **{"time_seconds": 8, "rate": 50, **settings}))
 
 
 def play(world: Timed, faults: str | Schedule) -> History:
@@ -211,42 +164,3 @@ def test_rounds_grow_with_the_measured_failover_and_keep_their_faults() -> None:
     assert slow[-2] / quick[-2] == pytest.approx(1.5, abs=0.15)
     chosen = [list_pauses(seconds, nemesis_interval_seconds=1.1) for seconds in (0.1, 0.75)]
     assert chosen[1] == pytest.approx(chosen[0], abs=0.01)
-
-
-def play_dense(world: Timed, seed: int, seconds: float) -> tuple[float, set[str]]:
-    """Returns when the last round has ended, and the steps that were taken."""
-    faults = [PAUSE, PARTITION]
-    parts = prepare(world, faults=faults, dense=True, time_seconds=seconds, seed=seed, concurrency=2)
-
-    async def main() -> None:
-        load = parts.load
-        await load.start()
-        while await load.run_round():
-            step = parts.nemesis.begin_settle()
-            await parts.nemesis.heal_all()
-            assert not parts.nemesis.effects.standing
-            parts.nemesis.end_settle(step, Evidence(True, "", 0, 0))
-        await load.finish()
-
-    world.run(main())
-    assert not parts.session.errors
-    return world.now_ns() / SECOND, {name.split()[0] for name, _ in world.injections}
-
-
-SLOW_STEPS = dict.fromkeys(("pause", "resume", "partition", "heal-partition"), 0.4)
-
-
-@pytest.mark.parametrize("seed", range(6))
-def test_slow_steps_do_not_make_a_dense_run_outlast_its_time(seed: int) -> None:
-    assert 18 < play_dense(Timed(before=SLOW_STEPS), seed, 20)[0] < 21
-
-
-def test_a_dense_run_injects_and_heals_each_family_however_short_its_time() -> None:
-    assert play_dense(Timed(before=SLOW_STEPS), 1, 0.1)[1] == {*SLOW_STEPS}
-
-
-@pytest.mark.parametrize("seed", range(3))
-def test_a_long_first_round_is_cut_once_it_has_injected_each_family(seed: int) -> None:
-    very_slow = dict.fromkeys(SLOW_STEPS, 3.0)
-    ended, taken = play_dense(Timed(before=very_slow), seed, 1)
-    assert (ended < 25, taken) == (True, {*SLOW_STEPS})
