@@ -258,6 +258,8 @@ class _Play:
             self._partition(self._draw_cut())
             self._cues += recall
         elif family.keeps_away or (family.affects == "processes" and family.faults):
+            if Harm.UNSYNCED_LOST in family.harm:  # it waits for a write
+                self._cues.append(Stream((self._absentee,), 1))
             self._inject(family.hit((self._absentee,), self._draw, 0))
         else:
             self._interlude(family.name)
