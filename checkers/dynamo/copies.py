@@ -8,7 +8,9 @@ were wiped. A replica must never forget, so the sightings need not be simultaneo
 With strict quorums, each sighting counts. Otherwise, a node may hold a copy that no sighting shows: as a hint, or in a
 queue of writes that it has yet to apply. It then lacks a write only in these cases:
 
-- It was dead, paused, or cut off from the coordinator for as long as the write lasted.
+- It was dead or paused for as long as the write lasted.
+- It was cut off from the client's node for that long. A client may send its write past the partition, as token-aware
+  drivers do. So the client's side must show the write, or the node must have had a second to apply it.
 - All nodes are replicas of the key, so that none needs a hint, and it has had a calm second to apply the write.
 """
 
@@ -74,6 +76,12 @@ class Copies(ReplicaChecker):
         return self.conclude(history, found, judged, "no replica was read after an acknowledged write")
 
 
+class _Cut(NamedTuple):
+    partition: Episode
+    side: Sequence[str]
+    """The nodes that the client's node could still reach, and itself."""
+
+
 class _Count:
     """Counts the copies of the writes of one key."""
 
@@ -104,23 +112,38 @@ class _Count:
         """Returns the nodes that certainly had no copy."""
         lacks = {node: _Lack(None, stop) for node in self.nodes if (stop := self._find_stop(write, node))}
         for seen in (each for each in later if each.node not in lacks):
-            if self._holdings.lacks(write, seen) and (lack := self._prove(write, seen)):
+            if self._holdings.lacks(write, seen) and (lack := self._prove(write, seen, later)):
                 lacks[seen.node] = lack
         if any(
             each.seen and each.absence for each in lacks.values()
         ):  # so the client has not bypassed the partition
             others = (node for node in self._fallbacks if node not in lacks)
-            lacks |= {node: _Lack(None, cut) for node in others if (cut := self._find_cut(write, node))}
+            cuts = {node: self._find_cut(write, node) for node in others}
+            lacks |= {node: _Lack(None, cut.partition) for node, cut in cuts.items() if cut}
         return {node: lacks[node] for node in self.nodes if node in lacks}
 
-    def _prove(self, write: Operation, seen: Sighting) -> _Lack | None:
+    def _prove(self, write: Operation, seen: Sighting, later: Sequence[Sighting]) -> _Lack | None:
         """Returns the proof, unless the node may have held a copy that this sighting does not show."""
         sightings, span = self._sightings, Span(write.invoke.time, seen.end_ns)
         crash, cut = sightings.find_crash(seen.node, span), self._find_cut(write, seen.node)
         if sightings.may_be_reset(seen.node, span) or (crash and not sightings.guarantee.durable):
             return None
-        is_due = sightings.guarantee.strict or cut or (not self._fallbacks and self._has_settled(write, seen))
-        return _Lack(seen, cut, crash) if is_due else None
+        is_due = (
+            sightings.guarantee.strict
+            or (cut and self._has_stayed(write, cut, later))
+            or (cut and sightings.has_rested(seen.node, Span(write.end_ns, seen.began_ns)))
+            or (not self._fallbacks and self._has_settled(write, seen))
+        )
+        return _Lack(seen, cut.partition if cut else None, crash) if is_due else None
+
+    def _has_stayed(self, write: Operation, cut: _Cut, later: Sequence[Sighting]) -> bool:
+        """Whether a node on the client's side has shown the write while the partition lasted."""
+        certain = cut.partition.certain
+        own = (each for each in later if each.node in cut.side and certain and each.end_ns < certain.end_ns)
+        return any(
+            write.invoke.value in each.ids if write.f == "put" else not self._holdings.lacks(write, each)
+            for each in own
+        )
 
     def _has_settled(self, write: Operation, seen: Sighting) -> bool:
         """Whether the node had a calm second after the write. A new fault on any node may hold back the news of a commit."""
@@ -147,7 +170,7 @@ class _Count:
             return None
         return next((each for each in self._list_lasting(write, node) if each.cause.f in STOPPING), None)
 
-    def _find_cut(self, write: Operation, node: str) -> Episode | None:
+    def _find_cut(self, write: Operation, node: str) -> _Cut | None:
         """Returns the partition that left no path from the write's coordinator to a node.
 
         It is no proof without a sighting, because a client may send a write to several nodes.
@@ -160,7 +183,7 @@ class _Count:
                 others = (other for other in self._history.header.nodes if other not in reached)
                 reached += [other for other in others if (source, other) not in blocked]
             if node not in reached:
-                return each
+                return _Cut(each, reached)
         return None
 
     def explain(self, write: Operation, lacks: dict[str, _Lack]) -> Anomaly:

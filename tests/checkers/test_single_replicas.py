@@ -235,6 +235,13 @@ def test_a_client_may_send_a_write_past_a_partition():
     assert not kinds("copies", cut("n1"), put(1), look("n2", 1), look("n3"), copies=2)
 
 
+def test_nodes_behind_a_partition_may_have_queued_a_write_that_the_client_sent_to_them():
+    queued = cut("n1"), put(1), look("n1"), look("n2"), look("n3")
+    assert not kinds("copies", *queued, copies=2)
+    assert not kinds("copies", *queued, step("heal-partition"), look("n1", 1), copies=2)
+    assert kinds("copies", *queued, REST, look("n2"), look("n3"), copies=2)
+
+
 def test_dead_nodes_store_nothing():
     assert kinds("copies", step("kill", nodes=["n2", "n3"]), put(1), look("n1", 1), copies=2)
     assert not kinds("copies", put(1), step("kill", nodes=["n2", "n3"]), look("n1", 1), copies=2)
