@@ -10,8 +10,9 @@ queue of writes that it has yet to apply. It then lacks a write only in these ca
 
 - It was dead or paused for as long as the write lasted.
 - It was cut off from the client's node for that long. A client may send its write past the partition, as token-aware
-  drivers do. So the client's side must show the write, or the node must have had a second to apply it.
-- All nodes are replicas of the key, so that none needs a hint, and it has had a calm second to apply the write.
+  drivers do. So the client's side must already show the write when the node lacks it.
+
+No time proves a lack, because nothing says how long a queue may take.
 """
 
 from bisect import bisect_right
@@ -21,7 +22,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from sunder.checkers.dynamo.holdings import Holdings, holdings_of
-from sunder.checkers.dynamo.sightings import SETTLE_NS, SPARES_SYNCS, ReplicaChecker, Sighting, Sightings
+from sunder.checkers.dynamo.sightings import ReplicaChecker, Sighting, Sightings
 from sunder.checkers.guarantees import REPLICATION
 from sunder.checkers.kinds import Category, Kind
 from sunder.checkers.registers.overwrites import write_text
@@ -29,8 +30,8 @@ from sunder.checkers.registers.version_graph import version_graphs
 from sunder.checkers.verdict import Anomaly, Findings, Step, Verdict, anomaly, ids
 from sunder.history import plural
 from sunder.history.history import History, Operation, get_guarantee_options
-from sunder.nemeses.harm import TAKES_AWAY, TO_CLIENTS, Harm
-from sunder.timeline.episodes import Episode, Span, timeline_of
+from sunder.nemeses.harm import TAKES_AWAY
+from sunder.timeline.episodes import Episode, Span
 from sunder.timeline.observations import STORED
 from sunder.timeline.steps import list_links
 
@@ -128,35 +129,18 @@ class _Count:
         crash, cut = sightings.find_crash(seen.node, span), self._find_cut(write, seen.node)
         if sightings.may_be_reset(seen.node, span) or (crash and not sightings.guarantee.durable):
             return None
-        is_due = (
-            sightings.guarantee.strict
-            or (cut and self._has_stayed(write, cut, later))
-            or (cut and sightings.has_rested(seen.node, Span(write.end_ns, seen.began_ns)))
-            or (not self._fallbacks and self._has_settled(write, seen))
-        )
+        is_due = sightings.guarantee.strict or (cut and self._has_stayed(write, cut, seen, later))
         return _Lack(seen, cut.partition if cut else None, crash) if is_due else None
 
-    def _has_stayed(self, write: Operation, cut: _Cut, later: Sequence[Sighting]) -> bool:
-        """Whether a node on the client's side has shown the write while the partition lasted."""
+    def _has_stayed(self, write: Operation, cut: _Cut, seen: Sighting, later: Sequence[Sighting]) -> bool:
+        """Whether a node on the client's side has shown the write while the partition lasted, and no later than `seen`."""
         certain = cut.partition.certain
-        own = (each for each in later if each.node in cut.side and certain and each.end_ns < certain.end_ns)
+        early = (each for each in later if each.node in cut.side and each.began_ns <= seen.end_ns)
+        own = (each for each in early if certain and each.end_ns < certain.end_ns)
         return any(
             write.invoke.value in each.ids if write.f == "put" else not self._holdings.lacks(write, each)
             for each in own
         )
-
-    def _has_settled(self, write: Operation, seen: Sighting) -> bool:
-        """Whether the node had a calm second after the write. A new fault on any node may hold back the news of a commit."""
-        calm = Span(write.invoke.time, write.end_ns + SETTLE_NS)
-        if seen.began_ns < calm.end_ns or self._sightings.list_episodes(
-            seen.node, ~SPARES_SYNCS | Harm.LOSSY, calm
-        ):
-            return False
-        episodes = (
-            each for each in timeline_of(self._history).episodes if each.harm & ~(Harm.CLOCK | TO_CLIENTS)
-        )
-        beginnings = (Span(e.possible.begin_ns, min(e.cause.end_ns, e.possible.end_ns)) for e in episodes)
-        return not any(map(calm.overlaps, beginnings))
 
     def _list_lasting(self, write: Operation, node: str) -> Iterator[Episode]:
         """Yields the faults that certainly kept a node away for as long as a write lasted."""

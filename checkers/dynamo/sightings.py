@@ -26,7 +26,7 @@ from sunder.timeline.episodes import Episode, Span, timeline_of
 from sunder.timeline.observations import STAGES, STORED, find_primaries, read_observations, stage
 
 SETTLE_NS = SECOND
-"""The time that an undisturbed node may need to show a write that it has received, or to sync one that it shows."""
+"""The time that an undisturbed node may need to sync a write that it shows."""
 
 RESTART = "restart"
 """In older histories, the stage of a look after a restart. They had looks only if the replicas were durable."""

@@ -239,7 +239,9 @@ def test_nodes_behind_a_partition_may_have_queued_a_write_that_the_client_sent_t
     queued = cut("n1"), put(1), look("n1"), look("n2"), look("n3")
     assert not kinds("copies", *queued, copies=2)
     assert not kinds("copies", *queued, step("heal-partition"), look("n1", 1), copies=2)
-    assert kinds("copies", *queued, REST, look("n2"), look("n3"), copies=2)
+    assert not kinds("copies", *queued, REST, look("n1", 1), copies=2)
+    assert not kinds("copies", *queued, REST, look("n2"), look("n3"), copies=2)
+    assert kinds("copies", *queued, REST, *ALONE, copies=2)
 
 
 def test_dead_nodes_store_nothing():
@@ -247,10 +249,10 @@ def test_dead_nodes_store_nothing():
     assert not kinds("copies", put(1), step("kill", nodes=["n2", "n3"]), look("n1", 1), copies=2)
 
 
-def test_a_node_has_a_calm_second_to_apply_a_write():
-    assert not kinds("copies", put(1), *ALONE, copies=2)
+def test_a_queue_may_take_any_time_to_apply_a_write_unless_the_quorums_are_strict():
+    assert not kinds("copies", put(1), REST, *ALONE, copies=2)
     assert not kinds("copies", put(1), cut("n1"), REST, *ALONE, copies=2)
-    assert kinds("copies", put(1), REST, *ALONE, copies=2)
+    assert kinds("copies", put(1), *ALONE, copies=2, strict=True)
 
 
 def test_a_read_that_began_before_the_acknowledgement_proves_nothing():
