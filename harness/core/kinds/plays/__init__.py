@@ -58,5 +58,7 @@ class Plays(Timetable):
         return [*super().list_followers(), self.cast]
 
     def open_round(self, clients: Clients) -> Round:
+        if not self.test.has_own_rounds:  # there are no faults
+            return super().open_round(clients)
         assert isinstance(self.keys, PlayedKeys)
         return Performance(self.session, self.nemesis, self.keys, clients, self.cast, self.looks)

@@ -64,8 +64,8 @@ class Performance(Round):
 
     async def inject(self) -> bool:
         steps, settle = self.plan.next_round
-        followed = None
-        for place, step in enumerate(steps := [*steps, settle] if settle else steps):
+        steps, followed = [*steps, settle] if settle else steps, None
+        for place, step in enumerate(steps):
             # A maintenance operation that awaits a write belongs between the cues of the next step and that step.
             cued = next((each for each in steps[place:] if isinstance(each, CuedFault)), None)
             if cued and cued is not followed and (cued is step or step.awaits_write_ns):

@@ -78,6 +78,10 @@ def test_a_replay_repeats_the_answers_and_the_looks_at_the_replicas():
     assert list_answers(replayed.history) == list_answers(perform())
 
 
+def test_without_faults_clients_send_the_usual_load():
+    assert run_settings(resolve(USUAL | {"nemesis": "none", "nodes": 3, "time": "1s"})).verdict == "valid"
+
+
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
