@@ -35,7 +35,8 @@ def recover(fault: f.Action, seen: object, *, end: Any = "ok", key: Any = None, 
     """Returns the schedule of a run whose only step has lasted from time 2 to time 9."""
     began = Op(NEMESIS, "invoke", f.tag_of(fault), key, msgspec.to_builtins(fault), time=2, meta=meta)
     ended = replace(began, type=end, value={"after": seen}, time=9)
-    return Schedule.from_history(History(Header(config={"concurrency": 1}), [began, ended]))
+    events = [Op(NEMESIS, "info", "phase", None, "safety"), began, ended]
+    return Schedule.from_history(History(Header(config={"concurrency": 1}, simulated=False), events))
 
 
 def play(schedule: Schedule, **options: Any) -> History:
@@ -47,11 +48,11 @@ def play(schedule: Schedule, **options: Any) -> History:
 
 def test_a_step_keeps_all_that_its_run_has_noted() -> None:
     plain = recover(f.Kill(A), {})
-    assert (plain.faults, plain.end, plain.fails_fast) == ((TimedFault(2, f.Kill(A)),), 0, False)
+    assert (plain.faults, plain.end, plain.fails_fast) == ((TimedFault(2, f.Kill(A), 1),), 9, False)
     noted: Any = {"aim": "leader", "leader": "b", "left_starting": True}
     exact = recover(f.Kill(A), {}, key=0, lookahead={"gap_ns": 3}, **noted)
     assert (exact.faults, exact.end, exact.fails_fast) == (
-        (TimedFault(2, f.Kill(A), overlaps=True, lookahead=Lookahead(3), **noted),),
+        (TimedFault(2, f.Kill(A), 1, overlaps=True, lookahead=Lookahead(3), **noted),),
         9,
         True,
     )

@@ -5,6 +5,7 @@ from building import make_test
 from log_store import LogStore
 from short_runs import run
 
+import sunder
 from sunder.harness.core import kinds
 from sunder.harness.core.kinds.timetable import Timetable
 from sunder.harness.core.kinds.timetable.round import TimetableRound
@@ -58,5 +59,9 @@ def test_a_further_kind_brings_its_own_plan_and_its_own_round(monkeypatch):
 @pytest.mark.parametrize("faults", [[], [PAUSE], [KILL, PAUSE]])
 def test_a_kind_plans_only_the_families_of_its_test(kind, faults):
     """The checkers would ask for no evidence of any other family."""
-    test = make_test(LogStore(), faults=faults)
+
+    class Leaderless(LogStore):
+        timing = sunder.Timing(repair_seconds=1)
+
+    test = make_test(Leaderless(), faults=faults)
     assert families_in(kind.plan_faults(test)) == {*test.families}
