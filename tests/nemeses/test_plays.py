@@ -1,6 +1,7 @@
 """The plans of plays."""
 
 from functools import cache
+from itertools import pairwise
 
 import pytest
 
@@ -86,7 +87,7 @@ def test_many_plays_outlast_the_longest_period_and_many_do_not_rest_that_long():
 def test_a_victim_may_return_with_a_clock_from_before_its_first_writes():
     found = 0
     for play in plan("kill", "clock"):
-        for skew, crash in zip(play, play[1:], strict=False):
+        for skew, crash in pairwise(play):
             if isinstance(skew.fault, Skew) and Harm.DOWN in crash.fault.harm:
                 [(node, offset_ns)] = skew.fault.offsets_ns.items()
                 assert node in nodes_in(crash.fault) and offset_ns < play[0].time - crash.time
