@@ -11,7 +11,7 @@ from sunder.workloads.requests import REMEMBERED
 
 from .cast import PlayedKeys
 
-REQUESTS = {
+REQUESTS: dict[str, tuple[str, dict[str, int]]] = {
     "get": ("get", {}),
     "put": ("put", {"back": 0}),
     "stale": ("put", {"back": 1}),

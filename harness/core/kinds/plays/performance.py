@@ -1,5 +1,6 @@
 """Performs plays: follows the cues before each step, and then hands that step to the nemesis."""
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -191,7 +192,7 @@ class Performance(Round):
         self._moves.clear()
 
     async def _await_looks(self) -> None:
-        looking = self.session.world.spawn(self._looks.catch_up(), name="looking")
+        looking: asyncio.Task[None] = self.session.world.spawn(self._looks.catch_up(), name="looking")
         looking.add_done_callback(lambda _: self.clients.interpreter.wake())
         await self._await(lambda _: looking.done(), self.now_ns() + TURN_ELECTIONS * self.test.election_ns)
         looking.cancel()
