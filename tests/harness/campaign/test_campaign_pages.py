@@ -216,7 +216,7 @@ def test_a_campaign_mentions_the_one_with_a_planted_bug_before_it_only_once(
 
 
 def test_each_figure_agrees_with_the_results_of_the_jobs_to_which_it_leads(workdir: Path, page: Page) -> None:
-    """Jobs with this bug lose writes, so each keeps its folder."""
+    """Jobs with this bug are invalid, so each keeps its folder."""
     Path("a.yaml").write_text(THREE_JOBS)
     done = python(
         "-m",
@@ -234,7 +234,10 @@ def test_each_figure_agrees_with_the_results_of_the_jobs_to_which_it_leads(workd
     saved = [loads(each.read_text())["figures"] for each in index.parent.glob("*/2*/results.json")]
     assert (done.returncode, len(saved)) == (1, 3), done.stderr
     lost, unresolved = [e["writes"]["lost"] for e in saved], [e["siblings"]["unresolved"] for e in saved]
-    uppers = [heal["upper"] for each in saved for heal in each["convergence"]["rounds"] if heal["upper"]]
+    timed = [
+        each["convergence"] for each in saved if each["convergence"]
+    ]  # the first job may stop before a heal
+    uppers = [heal["upper"] for each in timed for heal in each["rounds"] if heal["upper"]]
     opened(page, index)
     tiles = read_tiles(page.content())
     assert tiles["Lost writes"].startswith(f"{sum(lost):,} of ")
@@ -247,4 +250,6 @@ def test_each_figure_agrees_with_the_results_of_the_jobs_to_which_it_leads(workd
     )
     assert tiles["Longest convergence"].startswith(format_seconds(max(uppers)))
     page.locator(".tile", has_text="Lost writes").click()
-    expect(page.locator("td.field-lost")).to_have_text([str(each) for each in sorted(lost, reverse=True)])
+    expect(page.locator("td.field-lost")).to_have_text(
+        [str(each) for each in sorted(lost, reverse=True) if each]
+    )
