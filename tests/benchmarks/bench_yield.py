@@ -26,7 +26,7 @@ seeds, which come from the path of FOLDER: confirm a tuned rule in a new one. In
 
 With --arm, only these arms run, and the report takes the others from FOLDER as they are. The arm `classic` is for the
 store in ring/, and needs Docker. It repeats tests with one round of random faults in containers, with the head's code,
-for the wall time that the head's campaign had, or else the base's.
+for S seconds of wall time.
 
 FOLDER gets the releases, and for each side a copy of its code and its campaigns. A campaign that has ended there runs
 again only if the code or S has changed. It needs lockstep, Go, and the right to create cgroups.
@@ -96,13 +96,13 @@ def read_arm(side: Side, subjects: Sequence[Subject]) -> list[Campaign]:
 def run_arms(
     sides: Sequence[Side], running: Sequence[str], subjects: Sequence[Subject]
 ) -> Iterator[tuple[Side, Campaign]]:
-    """Runs the campaigns, and then the classic tests, which take their time from them."""
+    """Runs the campaigns, and then the classic tests, which need a quiet machine."""
     base, head, tests = sides
     yield from run_all([each for each in (base, head) if each.name in running], subjects)
     if tests.name in running:
-        for subject in subjects:
-            for rival in read_arm(head, [subject]) or read_arm(base, [subject]):
-                yield tests, classic.run_tests(tests, subject, rival)
+        for number in range(1, max(each.campaigns for each in subjects) + 1):
+            for subject in (each for each in subjects if number <= each.campaigns):
+                yield tests, classic.run_tests(tests, subject, number)
 
 
 def main() -> None:

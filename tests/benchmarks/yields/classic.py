@@ -1,6 +1,7 @@
 """The arm `classic`: tests in containers with one round of random faults each, as in Jepsen, instead of a campaign.
 
-The CPU time of containers is not counted, so the tests get the wall time that a campaign had for the same try.
+The CPU time of containers is not counted, so a try gets as many seconds of wall time as a campaign gets of CPU time. A
+campaign has one core, so on a quiet machine that is its wall time too.
 """
 
 import shutil
@@ -22,21 +23,17 @@ VERDICTS = {0: "valid", 1: "invalid", 2: "unknown"}
 """By the exit code of `sunder run`."""
 
 
-def run_tests(side: Side, subject: Subject, rival: Campaign) -> Campaign:
+def run_tests(side: Side, subject: Subject, number: int) -> Campaign:
     """Repeats tests until one is red, or the time is over. Returns the earlier result if the inputs are the same."""
-    # A campaign that has ended at its find would have had this long until its limit.
-    limit_seconds = rival.wall_seconds * max(1, subject.cpu_seconds / rival.cpu_seconds)
-    folder, inputs = (
-        locate(side, subject.name, rival.number),
-        f"{side.digest} {subject.digest} {limit_seconds}",
-    )
+    folder = locate(side, subject.name, number)
+    inputs = f"{side.digest}{subject.digest} {subject.cpu_seconds:g}"
     if (earlier := read_result(folder)) and earlier.inputs == inputs:
         return earlier
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     words, random = subject.prepare(folder), Random(f"{side.folder.parent} {folder.name}")
     jobs, found, began = list[Job](), None, time.monotonic()
-    ended = began + limit_seconds
+    ended = began + subject.cpu_seconds
     for workload in cycle(random.sample(subject.classic_workloads, len(subject.classic_workloads))):
         arguments = [*words, *OPTIONS, f"--workload={workload}", f"--seed={random.randrange(10**9)}"]
         if not (verdict := _run_test(side, folder, arguments, ended - time.monotonic())):
@@ -47,7 +44,7 @@ def run_tests(side: Side, subject: Subject, rival: Campaign) -> Campaign:
             break
     result = Campaign(
         subject=subject.name,
-        number=rival.number,
+        number=number,
         inputs=inputs,
         cpu_seconds=0,
         wall_seconds=ended - began,
