@@ -9,7 +9,7 @@ from typing import TextIO
 
 from sunder.lockstep.protocol import BEGIN_NS
 from sunder.lockstep.supervisor.scheduler import Scheduler, Thread
-from sunder.lockstep.supervisor.tracee import Address, Long
+from sunder.lockstep.supervisor.tracee import ARGUMENTS
 
 NOTE = 1010
 
@@ -29,6 +29,8 @@ class Ledger:
 LEDGER = Ledger()
 
 
-def note(thread: Thread, address: Address, size: Long) -> int:
+def note(thread: Thread) -> int:
+    """Reads its own arguments, because revisions differ in how they pass them."""
+    address, size = (thread.registers[each] for each in ARGUMENTS[:2])
     LEDGER.add(thread.node.name, thread.memory.read(address, size).decode())
     return 0
