@@ -4,11 +4,12 @@ Such a store hides its mistakes: a spare copy answers, and the next repair bring
 makes the replicas of its keys differ, and then takes away whatever could hide a mistake. It has five acts:
 
 1. The opening. The *victim* coordinates most first writes.
-2. The absence. One node, the *absentee*, misses some writes, often for longer than one of the store's periods.
+2. The absence. One node, the *absentee*, misses some writes, often for longer than one of the store's periods. Then
+   another replica may take its place, or the nodes that keep its hints.
 3. The crash. The victim or all nodes crash, or the victim loses its data. Writes are often in flight.
 4. The return. The nodes often return alone, so that no repair can hide what they have lost. The victim gets writes at once.
 5. The heal, often onto slow links, which widen each race between a repair and a write. After a power loss, the victim
-   often crashes once more.
+   often crashes once more. Nodes that were cut off with none of the keys are often cut off again.
 
 The seed draws each act, and may leave it out. The traits of a family decide its role: it causes the absence or the crash,
 or it makes clocks wrong or links slow. *Cues* between the steps tell the clients what to do (harness/core/kinds/plays/).
@@ -17,7 +18,7 @@ or it makes clocks wrong or links slow. *Cues* between the steps tell the client
 from collections.abc import Callable, Collection, Sequence
 from itertools import permutations
 from statistics import fmean
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from sunder.history.generator import MS, NEVER
 from sunder.nemeses.absences import NOTICE
@@ -40,7 +41,7 @@ from sunder.nemeses.fault import (
     undo,
 )
 from sunder.nemeses.harm import Harm
-from sunder.nemeses.partition import both_ways, deafen
+from sunder.nemeses.partition import block_links, both_ways, deafen
 from sunder.nemeses.plan import Injections, Scope
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import nodes_in
@@ -65,6 +66,11 @@ SYNC_NS = 1_100 * MS
 
 LINK_DELAYS_MS = 20, 200
 
+CUTS = "alone", "alone", "alone", "pair", "pair", "deaf", "mute", "mute", "any"
+"""How a partition keeps the absentee away. A mute node performs requests, but nobody hears that it has."""
+
+STREAM_ANSWERS = 0, 0, 0, 1, 2, 4
+
 
 class Casting(NamedTuple):
     """Choose the keys of the play. As many as possible should have replicas on these nodes."""
@@ -77,11 +83,13 @@ class Turn(NamedTuple):
     """Each key makes one short move with a chance of `percent`, most often through one of these nodes.
 
     Without nodes, a move goes through the replica that differs from the others. The moves begin within `span_ns`.
+    A `kind` applies to all keys that have a value. Without one, they get deletes, new values and siblings in turn.
     """
 
     nodes: tuple[str, ...]
     percent: int
     span_ns: int = 0
+    kind: Literal["", "delete", "race"] = ""
 
 
 class Recall(NamedTuple):
@@ -110,7 +118,10 @@ class Rest(NamedTuple):
 
 
 class Stream(NamedTuple):
-    """Keep writing through these nodes until the next step has been injected. It is due right after so many answers."""
+    """Keep writing through these nodes until the next step has been injected. It is due right after so many answers.
+
+    With 0 answers, the step comes first. A power loss then finds the disks as the last turn has left them.
+    """
 
     nodes: tuple[str, ...]
     answers: int
@@ -222,6 +233,9 @@ class _Play:
         """A third replica, which follows the absentee."""
         self._companion = self._choose_node("companion", "", (self._victim, self._absentee, self._partner))
         """A node that may be cut off together with the absentee."""
+        cast = (*dict.fromkeys((self._victim, self._absentee, self._partner, self._companion)),)[:3]
+        self._cast = self._list_others((self._absentee, self._companion)) if self._has_outsiders else cast
+        """The nodes that should be the replicas of the keys."""
 
     def write(self) -> list[TimedFault]:
         self._open()
@@ -233,6 +247,8 @@ class _Play:
         self._heal()
         if self._crash and Harm.UNSYNCED_LOST in FAMILY[self._crash].harm and self._chance("encore", 50):
             self._crash_again()
+        if self._has_outsiders and self._chance("reprise", 60):
+            self._cut_off_again()
         self._add(Settle())
         assert len(self._steps) < SERIES_MAX // 2
         return self._steps
@@ -240,10 +256,7 @@ class _Play:
     # The acts
 
     def _open(self) -> None:
-        cast = (*dict.fromkeys((self._victim, self._absentee, self._partner)),)
-        if self._has_outsiders:
-            cast = (*(node for node in self._scope.nodes if node not in (self._absentee, self._companion)),)
-        self._cues += Casting(cast, choose(KEYS, self._draw, "keys")), Turn((self._victim,), 85)
+        self._cues += Casting(self._cast, choose(KEYS, self._draw, "keys")), Turn((self._victim,), 85)
         if self._crash == Rollback.family:
             self._add(Snapshot((self._victim,)))
         if self._chance("second turn", 50) or self._crash == Rollback.family:
@@ -269,15 +282,31 @@ class _Play:
         present = (*(node for node in (self._victim, self._partner) if node != self._absentee),)
         self._cues.append(Turn(present, 30 if self._has_outsiders else 90))
         if self._cut:
+            self._cues += [Recall(self._absentee)] if self._chance("stale read", 35) else []
             self._cues.append(Turn((self._absentee,), 90 if self._has_outsiders else 35))
         self._cues.append(Silence())
-        if self._chance("backlog", 10) or Harm.DISK_FULL in family.harm:
+        if self._chance("backlog", 25 if self._crash else 5) or Harm.DISK_FULL in family.harm:
             self._cues.append(Backlog(log_uniform(*BACKLOG, self._draw, "backlog")))
         if self._chance("second absent turn", 30):
             self._cues.append(Turn(present, 70))
+        if not self._has_outsiders and self._plays.allows(Partition.family) and self._chance("relay", 25):
+            self._relay()
+            return
         self._outlast_period("absence", LONG_ABSENCE_PERCENT)
-        if self._cut and self._chance("shift", 35):
+        if self._cut and self._chance("shift", 45):
             self._shift()
+
+    def _relay(self) -> None:
+        """Lets the absentee return while the nodes that keep its hints are away. Deletes then outdate these hints."""
+        fallbacks = self._list_others(self._cast)
+        coordinator = self._partner if self._victim == self._absentee else self._victim
+        keepers = fallbacks if fallbacks and self._chance("fallbacks", 75) else (coordinator,)
+        if keepers := [node for node in keepers if node in self._plays.list_nodes(Partition.family)]:
+            self._partition(self._isolate(keepers))
+        for fault in [*self._standing]:
+            self._end(fault)
+        self._cues.append(Turn((*(node for node in self._cast if node not in keepers),), 100, kind="delete"))
+        self._outlast_period("relay", 100)
 
     def _shift(self) -> None:
         """Lets the absentee and the partner take turns, so that quorums change while the replicas differ."""
@@ -292,15 +321,14 @@ class _Play:
 
     def _draw_cut(self) -> Partition:
         nodes, absentee = self._plays.list_nodes(Partition.family), (self._absentee,)
-        shapes = (
-            ("pair",) if self._has_outsiders else ("alone", "alone", "alone", "pair", "pair", "deaf", "any")
-        )
-        match choose(shapes, self._draw, "cut"):
+        match "pair" if self._has_outsiders else choose(CUTS, self._draw, "cut"):
             case "pair" if len(self._scope.nodes) > 3:
                 pair = self._absentee, self._companion
                 return Partition("halves", tuple(sorted(both_ways(pair, {*nodes} - {*pair}))))
             case "deaf":
                 return deafen(nodes, absentee)
+            case "mute":
+                return Partition("one-way", block_links("one-way", nodes, absentee))
             case "any":
                 cut = Partition.choose(nodes, self._draw, 0)
                 assert isinstance(cut, Partition)
@@ -334,7 +362,11 @@ class _Play:
             back_ns = self._at_ns + log_uniform(plays.election_ns, SKEW_MS_MAX * MS, self._draw, "old clock")
             self._inject(Skew({self._victim: -back_ns}))
         if not family.is_prompt or not family.crashes or self._chance("stream", 50):
-            self._cues.append(Stream((self._victim, self._partner), between(1, 4, self._draw, "answers")))
+            answers = choose(STREAM_ANSWERS, self._draw, "answers")
+            waits_for_write = Harm.UNSYNCED_LOST in family.harm
+            self._cues.append(
+                Stream((self._victim, self._partner), answers if waits_for_write else answers + 1)
+            )
         if nodes:
             self._inject(self._make_crash(family, nodes))
 
@@ -354,9 +386,16 @@ class _Play:
         elif self._cut and self._chance("open return", 70):
             self._partition(None)
         self._restart()
-        if len(returning) > 1 and self._cut and self._chance("reunion", 60):
-            self._partition(self._isolate([choose((self._absentee, self._partner), self._draw, "left out")]))
+        if self._cut and self._chance("reunion", 60):
+            self._reunite()
         self._cues.append(Turn((self._victim if self._victim in returning else self._absentee,), 90))
+
+    def _reunite(self) -> None:
+        """Leaves out one replica, most often the one that has met no fault. The other two must then be right by themselves."""
+        left_out = choose((self._partner, self._partner, self._absentee), self._draw, "left out")
+        self._partition(self._isolate([left_out]))
+        if self._chance("recall at the reunion", 60):
+            self._cues.append(Recall(self._victim))
 
     def _heal(self) -> None:
         span_ns = 0
@@ -371,7 +410,9 @@ class _Play:
         late = [each for each in self._standing if each.heal in (RestoreLinks, ResetClocks)]
         for fault in [each for each in self._standing if each not in late]:
             self._end(fault)
-        if late or self._chance("last turn", 50):  # otherwise, only the repairs in the background can help
+        if self._chance("races", 50 if span_ns else 20):
+            self._cues.append(Turn((), 100, span_ns // 4, "race"))
+        elif late or self._chance("last turn", 40):  # otherwise, only the repairs in the background can help
             span_ns = choose((0, span_ns, min(self._scope.periods_ns)), self._draw, "last span")
             self._cues.append(Turn((), 80, span_ns))
         for fault in late:
@@ -381,11 +422,18 @@ class _Play:
         """A recovery may leave the files in a state in which later writes do not survive, such as behind a torn record."""
         self._cues.append(Turn((self._victim,), 70))
         self._rest(SYNC_NS)
-        self._cues.append(Stream((self._victim,), 1))
+        self._cues.append(Stream((self._victim,), choose(STREAM_ANSWERS, self._draw, "answers", "encore")))
         self._inject(FAMILY[self._crash].hit((self._victim,), self._draw, 1))
         if self._plays.allows(Partition.family):
             self._partition(self._isolate([self._victim]))
         self._restart()
+        self._partition(None)
+
+    def _cut_off_again(self) -> None:
+        """A fallback forgets its keys when it has handed them off. It may then repeat what it has done the first time."""
+        self._rest(2 * min(self._scope.periods_ns))
+        self._partition(self._draw_cut())
+        self._cues.append(Turn((self._absentee,), 100))
         self._partition(None)
 
     # Steps
@@ -412,6 +460,9 @@ class _Play:
         """Starts the nodes that are down."""
         for fault in [each for each in reversed(self._standing) if each.heal.starts]:
             self._end(fault)
+
+    def _list_others(self, nodes: Collection[str]) -> tuple[str, ...]:
+        return (*(node for node in self._scope.nodes if node not in nodes),)
 
     def _list_down(self) -> list[str]:
         return [node for each in self._standing if Harm.DOWN in each.harm for node in nodes_in(each)]

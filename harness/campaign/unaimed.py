@@ -41,8 +41,9 @@ Its length is chosen so that each workload gets about this many jobs, or more.
 PLAYS_SHARE = 0.6
 """Without a leader, plays get this share of the time."""
 
-PLAYS, REAL_PLAYS = 8, 3
-"""About how many plays a job has, in simulated time and in real time."""
+PLAYS, LOCKSTEP_PLAYS = 3, 8
+"""About how many plays a job has. Short jobs try more settings, and give a verdict sooner, but in lockstep each start costs
+as much as four plays."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the other jobs run in simulated time.
@@ -289,7 +290,7 @@ def _plan_seconds(settings: Settings, share_seconds: float = math.inf) -> float:
     test = make_test(settings)
     election_seconds = test.election_ns / 1e9
     if test.plays:
-        count = PLAYS if test.world.deterministic else REAL_PLAYS
+        count = LOCKSTEP_PLAYS if test.world.deterministic and not test.world.simulated else PLAYS
         return round(count * estimate_play_ns(test.election_ns, test.periods_ns) / 1e9, 3)
     if not test.world.deterministic:
         return ELECTIONS * election_seconds

@@ -21,27 +21,51 @@ from sunder.nemeses.target import nodes_in
 from .cast import Cast, PlayedKey, PlayedKeys
 from .moves import Moves
 
-FIRST_MOVES = "blind", "blind", "blind", "blind", "blind", "blind put", "blind get", "blind delete", "race"
+FIRST_MOVES = (
+    "blind",
+    "blind",
+    "blind",
+    "blind",
+    "blind",
+    "blind put",
+    "blind get",
+    "blind delete",
+    "put | put",
+)
 """The moves of a key without a value. They name the requests of `moves.py`.
 
-A `read` is a get that only fetches a context. In a `race`, two nodes get a put at the same time.
+A `read` is a get that only fetches a context. The requests after `|` race with the others, through another replica.
 """
 
 MOVES = {
     "delete": ("read delete", "read delete", "read delete", "read put read delete", "delete get"),
     "replace": ("read put", "read put", "put", "put get", "read delete put"),
-    "add": ("blind", "blind", "stale", "race", "race"),
+    "add": ("blind", "blind", "stale", "put | put", "put | put"),
+    "race": ("get | put", "get | put", "get | put", "get | delete", "delete | put"),
 }
-"""The moves of any other key. The keys of a turn take these kinds in turn, so that even a few keys get all of them."""
+"""The moves of any other key, by their kind."""
+
+USUAL_KINDS = "delete", "replace", "add"
+"""The keys of a turn take these in turn, so that even a few keys get all of them."""
 
 READ_GUARANTEES = "sessions", "linearizability", "sequential", "causal", "staleness"
 """Without one of these, a read may return any older value, so that reading a key again would only repair it."""
 
-AIMED_PERCENT = 70
-"""This share of the moves goes through the nodes of their cue. The others go through any node."""
+AIMED_PERCENT, FORWARDED_PERCENT = 70, 20
+"""The shares of the moves that go through the nodes of their cue, and through a node that does not store their key.
+
+The others go through any node.
+"""
 
 TURN_ELECTIONS = 3
 """How long a turn waits for its requests, in election timeouts. Those to a node that is cut off may take that long."""
+
+TRIES = 4
+"""How often a move is tried, unless its node is away.
+
+After a heal or a start, nodes refuse requests until they have found each other again. A move should come right after that,
+before the repairs.
+"""
 
 STREAM_WRITES = 6
 """The most writes of a stream through one node."""
@@ -102,9 +126,9 @@ class Performance(Round):
             case Casting(nodes, keys):
                 self._roles, self._played = nodes, self._cast.choose(nodes, keys, self.number)
             case Turn():
-                kinds = cycle(shuffle_items((*MOVES,), self.session.draw, "kinds", self._cues))
+                kinds = cycle(shuffle_items(USUAL_KINDS, self.session.draw, "kinds", self._cues))
                 for key in self._select(cue.percent):
-                    self._move(key, cue, MOVES[next(kinds)] if key.has_value else FIRST_MOVES)
+                    self._move(key, cue, MOVES[cue.kind or next(kinds)] if key.has_value else FIRST_MOVES)
                 await self._await_moves(cue.span_ns)
                 await self._await_looks()
             case Recall(node):
@@ -114,7 +138,7 @@ class Performance(Round):
             case Backlog(writes):
                 keys = self._played[-2:]
                 for key in keys:
-                    self._add(key, self._choose_node(key, ()), "read put " * (writes // len(keys)))
+                    self._add(key, self._choose_node(key, ()), "read put " * (writes // len(keys)), tries=1)
                 await self._await_moves()
             case Rest(span_ns):
                 await self._await(lambda _: False, self.now_ns() + span_ns)
@@ -122,7 +146,7 @@ class Performance(Round):
                 completed, end_ns = self.session.recorder.completed, self.now_ns() + self.test.election_ns
                 enough = completed.total() + answers
                 for node, key in zip(filter(self._is_serving, nodes), reversed(self._played), strict=False):
-                    self._add(key, node, "blind " * STREAM_WRITES)
+                    self._add(key, node, "blind " * STREAM_WRITES, tries=1)
                 await self._await(
                     lambda ctx: completed.total() >= enough or self._moves.are_over(ctx), end_ns
                 )
@@ -144,22 +168,29 @@ class Performance(Round):
 
     def _move(self, key: PlayedKey, turn: Turn, moves: Sequence[str]) -> None:
         draw = partial(self.session.draw, "move", self._cues, key.name)
-        is_aimed = draw("is aimed") % 100 < AIMED_PERCENT
-        node = self._choose_node(key, (turn.nodes or self._list_differing(key)) if is_aimed else ())
-        move = choose(moves, draw, "kind")
+        node = self._choose_node(key, self._list_preferred(key, turn, draw("is aimed") % 100))
+        move, _, rival = choose(moves, draw, "kind").partition(" | ")
         due_ns = self.now_ns() + draw("delay") % (turn.span_ns + 1)
-        if move == "race":
-            move, others = "put", [each for each in key.replicas if each != node]
-            self._add(key, self._choose_node(key, others), move, due_ns)
         self._add(key, node, move, due_ns)
+        if rival:
+            lead_ns = draw("lead") % (turn.span_ns + 1) if turn.kind == "race" else 0
+            others = [each for each in key.replicas if each != node]
+            self._add(key, self._choose_node(key, others), rival, due_ns + lead_ns)
 
-    def _add(self, key: PlayedKey, node: str, move: str, due_ns: int = 0) -> None:
+    def _list_preferred(self, key: PlayedKey, turn: Turn, percentile: int) -> Sequence[str]:
+        if percentile < AIMED_PERCENT:
+            return turn.nodes or self._list_differing(key)
+        outsiders = [node for node in self.session.world.nodes if node not in key.replicas]
+        return outsiders if percentile < AIMED_PERCENT + FORWARDED_PERCENT else ()
+
+    def _add(self, key: PlayedKey, node: str, move: str, due_ns: int = 0, *, tries: int = TRIES) -> None:
         """A node that is away cannot read for a context, so its client keeps the one that it has."""
         if not node:
             return
-        reads = self.test.workload_options.requests.contexts and node not in self._effects.list_away()
+        is_away = node in self._effects.list_away()
+        reads = self.test.workload_options.requests.contexts and not is_away
         requests = ["get" if each == "read" else each for each in move.split() if reads or each != "read"]
-        self._moves.add(due_ns, node, key.name, requests)
+        self._moves.add(due_ns, node, key.name, requests, 1 if is_away else tries)
         if writes := [each for each in requests if each != "get"]:
             key.writer, key.has_value = node, writes[-1] != "delete"
 
