@@ -8,8 +8,9 @@ makes the replicas of its keys differ, and then takes away whatever could hide a
    another replica may take its place, or the nodes that keep its hints.
 3. The crash. The victim or all nodes crash, or the victim loses its data. Writes are often in flight.
 4. The return. The nodes often return alone, so that no repair can hide what they have lost. The victim gets writes at once.
-5. The heal, often onto slow links, which widen each race between a repair and a write. After a power loss, the victim
-   often crashes once more. Nodes that were cut off with none of the keys are often cut off again.
+5. The heal, sometimes of one direction first, and often onto slow links, which widen each race between a repair and a
+   write. After a power loss, the victim often crashes once more. Nodes that were cut off with none of the keys are often
+   cut off again.
 
 The seed draws each act, and may leave it out. The traits of a family decide its role: it causes the absence or the crash,
 or it makes clocks wrong or links slow. *Cues* between the steps tell the clients what to do (harness/core/kinds/plays/).
@@ -41,7 +42,7 @@ from sunder.nemeses.fault import (
     undo,
 )
 from sunder.nemeses.harm import Harm
-from sunder.nemeses.partition import block_links, both_ways, deafen
+from sunder.nemeses.partition import block_links, both_ways, deafen, half_healed
 from sunder.nemeses.plan import Injections, Scope
 from sunder.nemeses.schedule import SERIES_MAX, TimedFault
 from sunder.nemeses.target import nodes_in
@@ -73,23 +74,27 @@ STREAM_ANSWERS = 0, 0, 0, 1, 2, 4
 
 
 class Casting(NamedTuple):
-    """Choose the keys of the play. As many as possible should have replicas on these nodes."""
+    """Choose the keys of the play. They should have replicas on these nodes, and none on the outsiders.
+
+    A ring has only some sets of replicas, so both lists begin with the node that matters most.
+    """
 
     nodes: tuple[str, ...]
     keys: int
+    outsiders: tuple[str, ...] = ()
 
 
 class Turn(NamedTuple):
     """Each key makes one short move with a chance of `percent`, most often through one of these nodes.
 
     Without nodes, a move goes through the replica that differs from the others. The moves begin within `span_ns`.
-    A `kind` applies to all keys that have a value. Without one, they get deletes, new values and siblings in turn.
+    A `kind` applies to all keys. Without one, they get deletes, new values and siblings in turn.
     """
 
     nodes: tuple[str, ...]
     percent: int
     span_ns: int = 0
-    kind: Literal["", "delete", "race"] = ""
+    kind: Literal["", "delete", "replace", "race"] = ""
 
 
 class Recall(NamedTuple):
@@ -256,7 +261,9 @@ class _Play:
     # The acts
 
     def _open(self) -> None:
-        self._cues += Casting(self._cast, choose(KEYS, self._draw, "keys")), Turn((self._victim,), 85)
+        outsiders = (self._absentee, self._companion) if self._has_outsiders else ()
+        self._cues.append(Casting(self._cast, choose(KEYS, self._draw, "keys"), outsiders))
+        self._cues.append(Turn((self._victim,), 85))
         if self._crash == Rollback.family:
             self._add(Snapshot((self._victim,)))
         if self._chance("second turn", 50) or self._crash == Rollback.family:
@@ -280,6 +287,9 @@ class _Play:
         if self._chance("notice", 40):
             self._rest(NOTICE * self._plays.election_ns)
         present = (*(node for node in (self._victim, self._partner) if node != self._absentee),)
+        if not self._has_outsiders and self._plays.allows(Partition.family) and self._chance("relay", 20):
+            self._relay(present)
+            return
         self._cues.append(Turn(present, 30 if self._has_outsiders else 90))
         if self._cut:
             self._cues += [Recall(self._absentee)] if self._chance("stale read", 35) else []
@@ -289,23 +299,21 @@ class _Play:
             self._cues.append(Backlog(log_uniform(*BACKLOG, self._draw, "backlog")))
         if self._chance("second absent turn", 30):
             self._cues.append(Turn(present, 70))
-        if not self._has_outsiders and self._plays.allows(Partition.family) and self._chance("relay", 25):
-            self._relay()
-            return
         self._outlast_period("absence", LONG_ABSENCE_PERCENT)
         if self._cut and self._chance("shift", 45):
             self._shift()
 
-    def _relay(self) -> None:
+    def _relay(self, present: tuple[str, ...]) -> None:
         """Lets the absentee return while the nodes that keep its hints are away. Deletes then outdate these hints."""
+        self._cues.append(Turn(present, 100, kind="replace"))
         fallbacks = self._list_others(self._cast)
-        coordinator = self._partner if self._victim == self._absentee else self._victim
-        keepers = fallbacks if fallbacks and self._chance("fallbacks", 75) else (coordinator,)
+        keepers = fallbacks if fallbacks and self._chance("fallbacks", 75) else present[:1]
         if keepers := [node for node in keepers if node in self._plays.list_nodes(Partition.family)]:
             self._partition(self._isolate(keepers))
         for fault in [*self._standing]:
             self._end(fault)
         self._cues.append(Turn((*(node for node in self._cast if node not in keepers),), 100, kind="delete"))
+        self._cues.append(Silence())
         self._outlast_period("relay", 100)
 
     def _shift(self) -> None:
@@ -350,7 +358,7 @@ class _Play:
         family, plays = FAMILY[self._crash], self._plays
         for fault in [each for each in self._standing if Harm.DOWN not in each.harm]:
             self._end(fault)
-        is_of_all = family.crashes and self._chance("all crash", 50)
+        is_of_all = family.crashes and self._chance("all crash", 90 if self._has_outsiders else 50)
         hit = plays.list_nodes(family.name) if is_of_all else (self._victim,)
         if self._victim in self._list_down() and not is_of_all:
             self._restart()
@@ -362,11 +370,9 @@ class _Play:
             back_ns = self._at_ns + log_uniform(plays.election_ns, SKEW_MS_MAX * MS, self._draw, "old clock")
             self._inject(Skew({self._victim: -back_ns}))
         if not family.is_prompt or not family.crashes or self._chance("stream", 50):
-            answers = choose(STREAM_ANSWERS, self._draw, "answers")
-            waits_for_write = Harm.UNSYNCED_LOST in family.harm
-            self._cues.append(
-                Stream((self._victim, self._partner), answers if waits_for_write else answers + 1)
-            )
+            answers = choose(STREAM_ANSWERS, self._draw, "answers") + (Harm.UNSYNCED_LOST not in family.harm)
+            writers = self._absentee if self._has_outsiders else self._victim, self._partner
+            self._cues.append(Stream(writers, answers))
         if nodes:
             self._inject(self._make_crash(family, nodes))
 
@@ -406,6 +412,9 @@ class _Play:
             span_ns = 4 * delay_ms * MS
         if not self._crash and self._wants(Skew.family, 30):
             self._inject(FAMILY[Skew.family].choose(self._plays.list_nodes(Skew.family), self._draw, 0))
+        if self._cut and self._chance("half heal", 50 if self._has_outsiders else 10):
+            self._partition(half_healed(self._cut, self._draw, 0))
+            self._rest(min(self._scope.periods_ns))
         self._partition(None)
         late = [each for each in self._standing if each.heal in (RestoreLinks, ResetClocks)]
         for fault in [each for each in self._standing if each not in late]:

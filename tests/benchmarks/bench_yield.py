@@ -9,7 +9,8 @@ The instruments:
                 one, but it is blind to the checkers, to maintenance and to membership.
     sabotage    Syncs of the correct Raft store return too early. This measures only durability.
     mistakes    The Raft store has one of the patches in raft/. The subject `none` has none, and must never be red.
-    dynamo      The Dynamo store has one of its planted bugs, and the campaign is the default one. `none` is as above.
+    dynamo      The Dynamo store has one of its planted bugs, and the campaign is the default one, without the checker
+                `invariants`. `none` is as above.
     held-out    Likewise, with the mistakes in dynamo/, on which the search was not tuned.
     as-yours    Its real server, described by a sunder.yaml, has a bug that needs an old key or a long absence.
     ring        The store in ring/ has one of the mistakes in ring/mistakes/, and the campaign is the default one.
@@ -55,8 +56,10 @@ INSTRUMENTS = {
     "tripwires": Instrument(tripwires.SUBJECTS, tripwires.report, LEDGER),
     "sabotage": Instrument(known_bugs.SABOTAGE, known_bugs.report, EARLY_SYNC),
     "mistakes": Instrument(known_bugs.MISTAKES, known_bugs.report),
-    "dynamo": Instrument(dynamo.PLANTED, known_bugs.report),
-    "held-out": Instrument(dynamo.MISTAKES, known_bugs.report, dynamo.ADD_HELD_OUT),
+    "dynamo": Instrument(dynamo.PLANTED, known_bugs.report, [dynamo.WAIVE_INVARIANTS]),
+    "held-out": Instrument(
+        dynamo.MISTAKES, known_bugs.report, [dynamo.WAIVE_INVARIANTS, *dynamo.ADD_HELD_OUT]
+    ),
     "as-yours": Instrument(dynamo.AS_YOURS, known_bugs.report),
     "ring": Instrument(ring.MISTAKES, ring.report),
     "ring-set-aside": Instrument(ring.SET_ASIDE, ring.report),

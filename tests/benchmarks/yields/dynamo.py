@@ -16,6 +16,17 @@ PATCHES, EXAMPLE = "harness/planted_bugs/patches", "examples/dynamo-as-yours"
 HELD_OUT = {each.stem: each for each in sorted((RAFT.parent / "dynamo").glob("*.patch"))}
 """Mistakes on which no rule of the search was tuned. Do not read them if you change the search."""
 
+WAIVE_INVARIANTS = Edit(
+    "harness/campaign/job.py",
+    "",
+    """
+def run_settings(settings, *, run=run_settings, **options):
+    waived = ("invariants",) if settings.world == "sim" else ()
+    return run(replace(settings, waive=waived), **options)
+""",
+)
+"""A user's database has no checker that looks inside it."""
+
 ADD_HELD_OUT = tuple(
     Edit(f"{PATCHES}/{name}.patch", "", f"preset: register\n{file.read_text('utf-8')}")
     for name, file in HELD_OUT.items()

@@ -12,9 +12,10 @@ from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import Op
 from sunder.history.own_keys import FIRST_PLAYED
+from sunder.nemeses.plays import Casting
 from sunder.workloads.workload import Workload
 
-FIRST_KEYS, KEYS_PER_PLAY = 24, 5
+FIRST_KEYS, KEYS_PER_PLAY = 40, 5
 """How many keys are located before the first play, and after each one."""
 
 OLD_SHARE = 3
@@ -79,12 +80,17 @@ class Cast(Participant):
         found = await self._inspector.find_replicas(names) or {}
         self._known += [PlayedKey(name, found.get(name) or self.session.world.nodes) for name in names]
 
-    def choose(self, nodes: Sequence[str], count: int, play: int) -> list[PlayedKey]:
-        """Returns keys with replicas on as many of these nodes as possible. Of the old ones, deleted keys come first."""
+    def choose(self, casting: Casting, play: int) -> list[PlayedKey]:
+        """Returns the keys whose replicas fit best. Of the old ones, deleted keys come first."""
 
-        def rank(key: PlayedKey) -> tuple[int, bool, int]:
-            return len({*nodes} - {*key.replicas}), key.has_value, self.session.draw("cast", play, key.name)
+        def rank(key: PlayedKey) -> tuple[int, ...]:
+            return (
+                *(node in key.replicas for node in casting.outsiders),
+                *(node not in key.replicas for node in casting.nodes),
+                key.has_value,
+                self.session.draw("cast", play, key.name),
+            )
 
-        ranked = sorted(self._known, key=rank)
+        ranked, count = sorted(self._known, key=rank), casting.keys
         old, new = ([key for key in ranked if bool(key.writer) is is_old] for is_old in (True, False))
         return [*old[: count // OLD_SHARE], *new, *old[count // OLD_SHARE :]][:count]

@@ -41,7 +41,7 @@ MOVES = {
     "delete": ("read delete", "read delete", "read delete", "read put read delete", "delete get"),
     "replace": ("read put", "read put", "put", "put get", "read delete put"),
     "add": ("blind", "blind", "stale", "put | put", "put | put"),
-    "race": ("get | put", "get | put", "get | put", "get | delete", "delete | put"),
+    "race": ("get get | put put", "get get | put put", "get get | put delete", "get get | delete put"),
 }
 """The moves of any other key, by their kind."""
 
@@ -123,12 +123,14 @@ class Performance(Round):
     async def _follow(self, cue: Cue) -> None:
         self._cues += 1
         match cue:
-            case Casting(nodes, keys):
-                self._roles, self._played = nodes, self._cast.choose(nodes, keys, self.number)
+            case Casting():
+                self._roles, self._played = cue.nodes, self._cast.choose(cue, self.number)
             case Turn():
                 kinds = cycle(shuffle_items(USUAL_KINDS, self.session.draw, "kinds", self._cues))
                 for key in self._select(cue.percent):
-                    self._move(key, cue, MOVES[cue.kind or next(kinds)] if key.has_value else FIRST_MOVES)
+                    self._move(
+                        key, cue, MOVES[cue.kind or next(kinds)] if cue.kind or key.has_value else FIRST_MOVES
+                    )
                 await self._await_moves(cue.span_ns)
                 await self._await_looks()
             case Recall(node):
@@ -173,9 +175,10 @@ class Performance(Round):
         due_ns = self.now_ns() + draw("delay") % (turn.span_ns + 1)
         self._add(key, node, move, due_ns)
         if rival:
-            lead_ns = draw("lead") % (turn.span_ns + 1) if turn.kind == "race" else 0
+            if turn.kind == "race":
+                due_ns = self.now_ns() + draw("rival's delay") % (turn.span_ns + 1)
             others = [each for each in key.replicas if each != node]
-            self._add(key, self._choose_node(key, others), rival, due_ns + lead_ns)
+            self._add(key, self._choose_node(key, others), rival, due_ns)
 
     def _list_preferred(self, key: PlayedKey, turn: Turn, percentile: int) -> Sequence[str]:
         if percentile < AIMED_PERCENT:

@@ -51,14 +51,18 @@ def test_each_play_writes_a_few_keys_of_its_own_and_some_older_ones():
     assert max(Counter(key for each in keys for key in each).values()) > 1
 
 
-def test_most_keys_lie_on_the_nodes_that_their_play_is_about():
-    history, shares = perform(), []
+def test_new_keys_lie_on_the_first_node_of_their_cast_and_not_on_its_first_outsider():
+    history, old = perform(), set()
     primaries, plan = find_primaries(history), Plays.plan_faults(make_test(resolve(USUAL)))
     castings = [cue for step in plan for cue in step.cues if isinstance(cue, Casting)]
+    assert {bool(each.outsiders) for each in castings} == {False, True}
     for casting, play in zip(castings, list_plays(history), strict=True):
-        wanted = {*casting.nodes}
-        shares += [len(wanted & {*primaries[key]}) / min(3, len(wanted)) for key in {op.key for op in play}]
-    assert sum(shares) / len(shares) > 0.75  # by chance, about half of the replicas would lie there
+        for key in {op.key for op in play} - old:
+            if casting.outsiders:
+                assert casting.outsiders[0] not in primaries[key]
+            else:
+                assert casting.nodes[0] in primaries[key]
+            old.add(key)
 
 
 def test_writes_have_new_contexts_and_old_ones_and_none():
