@@ -7,10 +7,20 @@ import pytest
 
 from sunder.history.generator import SECOND
 from sunder.machine.draws import Draws
-from sunder.nemeses.fault import FAMILIES, Disruption, Partition, Restart, Settle, Skew, Wipe, undo
+from sunder.nemeses.fault import (
+    FAMILIES,
+    Disruption,
+    HealPartition,
+    Partition,
+    Restart,
+    Settle,
+    Skew,
+    Wipe,
+    undo,
+)
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.plan import Scope, plan_parts
-from sunder.nemeses.plays import Casting, PlayInjections, Rest, Turn, estimate_play_ns
+from sunder.nemeses.plays import Casting, PlayInjections, Recall, Rest, Stream, Turn, estimate_play_ns
 from sunder.nemeses.target import nodes_in
 
 NODES, PERIODS = ("n1", "n2", "n3", "n4", "n5"), (2 * SECOND, 20 * SECOND)
@@ -99,3 +109,53 @@ def test_the_length_of_a_play_can_be_estimated():
     assert len(plan("partition", "kill")) == pytest.approx(
         2_000 * SECOND / estimate_play_ns(SECOND, PERIODS), rel=0.3
     )
+
+
+def list_cues(play, kind):
+    return [cue for step in play for cue in step.cues if isinstance(cue, kind)]
+
+
+def list_cut_off(cut):
+    return {node for node in NODES if sum(node in link for link in cut.blocked) == 2 * (len(NODES) - 1)}
+
+
+def test_deletes_outdate_the_hints_of_fallbacks_that_are_away_for_longer_than_a_period():
+    relays = 0
+    for play in plan("partition"):
+        for cut, after in pairwise(play):
+            if any(each.kind == "delete" for each in list_cues([after], Turn)):
+                assert max(each.span_ns for each in list_cues([after], Rest)) > min(PERIODS)
+                relays += list_cut_off(cut.fault) == {*NODES} - {*play[0].cues[0].nodes}
+    assert relays
+
+
+def test_outsiders_are_often_cut_off_a_second_time_after_the_heal():
+    plays = [play for play in plan("partition") if play[0].cues[0].outsiders]
+    again = [play for play in plays if (HealPartition(), play[0].fault) in pairwise(e.fault for e in play)]
+    assert len(again) > len(plays) / 3
+
+
+def test_an_absentee_may_hear_without_being_heard():
+    cuts = [play[0].fault.blocked for play in plan("partition")]
+    assert any(len({source for source, _ in links}) == 1 for links in cuts)
+
+
+def test_a_partition_may_heal_in_one_direction_first():
+    assert any(each.shape == "half-healed" for each in list_faults(plan("partition")))
+
+
+def test_only_a_power_loss_may_come_before_the_first_answer_of_its_stream():
+    def list_answers(family):
+        return {each.answers for play in plan(family) for each in list_cues(play, Stream)}
+
+    assert min(list_answers("power")) == 0 < min(list_answers("kill"))
+
+
+def test_a_victim_that_has_crashed_alone_may_meet_only_one_other_replica():
+    reunions = 0
+    for play in plan("partition", "kill"):
+        for start, cut, after in zip(play, play[1:], play[2:], strict=False):
+            if isinstance(start.fault, Restart) and isinstance(cut.fault, Partition):
+                is_left_out = list_cut_off(cut.fault) & ({*play[0].cues[0].nodes} - {*start.fault.nodes})
+                reunions += bool(is_left_out and list_cues([after], Recall))
+    assert reunions
