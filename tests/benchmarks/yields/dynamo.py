@@ -17,13 +17,9 @@ HELD_OUT = {each.stem: each for each in sorted((RAFT.parent / "dynamo").glob("*.
 """Mistakes on which no rule of the search was tuned. Do not read them if you change the search."""
 
 WAIVE_INVARIANTS = Edit(
-    "harness/campaign/job.py",
-    "",
-    """
-def run_settings(settings, *, run=run_settings, **options):
-    waived = ("invariants",) if settings.world == "sim" else ()
-    return run(replace(settings, waive=waived), **options)
-""",
+    "harness/campaign/planner.py",
+    "        asked, world = self",
+    "        drawn = replace(drawn, waive=('invariants',)) if drawn.world == 'sim' else drawn\n",
 )
 """A user's database has no checker that looks inside it."""
 
