@@ -13,17 +13,17 @@ makes the replicas of its keys differ, and then takes away whatever could hide a
    cut off again.
 
 The seed draws each act, and may leave it out. The traits of a family decide its role: it causes the absence or the crash,
-or it makes clocks wrong or links slow. *Cues* between the steps tell the clients what to do (harness/core/kinds/plays/).
+or it makes clocks wrong or links slow. *Cues* between the steps tell the clients what to do (cues.py).
 """
 
 from collections.abc import Callable, Collection, Sequence
 from itertools import permutations
 from statistics import fmean
-from typing import Literal, NamedTuple
 
 from sunder.history.generator import MS, NEVER
 from sunder.nemeses.absences import NOTICE
 from sunder.nemeses.clock import SKEW_MS_MAX, ResetClocks, Skew
+from sunder.nemeses.cues import Backlog, Casting, Cue, CuedFault, Recall, Rest, Silence, Stream, Turn
 from sunder.nemeses.disk import Rollback, Snapshot
 from sunder.nemeses.draw import Draw, between, choose, log_uniform, shuffle_items
 from sunder.nemeses.failpoint import ANY_MOMENT, KillAtFailpoint, add_power_loss
@@ -71,75 +71,7 @@ CUTS = "alone", "alone", "alone", "pair", "pair", "deaf", "mute", "mute", "any"
 """How a partition keeps the absentee away. A mute node performs requests, but nobody hears that it has."""
 
 STREAM_ANSWERS = 0, 0, 0, 1, 2, 4
-
-
-class Casting(NamedTuple):
-    """Choose the keys of the play. They should have replicas on these nodes, and none on the outsiders.
-
-    A ring has only some sets of replicas, so both lists begin with the node that matters most.
-    """
-
-    nodes: tuple[str, ...]
-    keys: int
-    outsiders: tuple[str, ...] = ()
-
-
-class Turn(NamedTuple):
-    """Each key makes one short move with a chance of `percent`, most often through one of these nodes.
-
-    Without nodes, a move goes through the replica that differs from the others. The moves begin within `span_ns`.
-    A `kind` applies to all keys. Without one, they get deletes, new values and siblings in turn.
-    """
-
-    nodes: tuple[str, ...]
-    percent: int
-    span_ns: int = 0
-    kind: Literal["", "delete", "replace", "race"] = ""
-
-
-class Recall(NamedTuple):
-    """Read some keys again, through this node and through the one that has last written each.
-
-    A client must not see them go back, although other replicas may answer now.
-    """
-
-    node: str
-
-
-class Silence(NamedTuple):
-    """Leave half of the keys alone for the rest of the play, so that only the repairs in the background can help them."""
-
-
-class Backlog(NamedTuple):
-    """Write so many values in a row."""
-
-    writes: int
-
-
-class Rest(NamedTuple):
-    """Send nothing."""
-
-    span_ns: int
-
-
-class Stream(NamedTuple):
-    """Keep writing through these nodes until the next step has been injected. It is due right after so many answers.
-
-    With 0 answers, the step comes first. A power loss then finds the disks as the last turn has left them.
-    """
-
-    nodes: tuple[str, ...]
-    answers: int
-
-
-type Cue = Casting | Turn | Recall | Silence | Backlog | Rest | Stream
-
-
-class CuedFault(TimedFault, frozen=True):
-    """A step of a play."""
-
-    cues: tuple[Cue, ...] = ()
-    """What the clients do before it."""
+"""How many answers of a stream come before a power loss. Other crashes wait for one more, so that they meet a write."""
 
 
 def estimate_play_ns(election_ns: int, periods_ns: Sequence[int]) -> float:

@@ -42,8 +42,8 @@ PLAYS_SHARE = 0.6
 """Without a leader, plays get this share of the time."""
 
 PLAYS, LOCKSTEP_PLAYS = 3, 8
-"""About how many plays a job has. Short jobs try more settings, and give a verdict sooner, but in lockstep each start costs
-as much as four plays."""
+"""About how many plays a job has. Short jobs try more settings, and give a verdict sooner, but in lockstep the start and the
+end of each cost about as much as three plays."""
 
 REAL_SHARE, REAL_SEEDS_MIN = 0.1, 3
 """The share of the budget for jobs in real time, if the other jobs run in simulated time.

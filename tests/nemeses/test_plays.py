@@ -7,6 +7,7 @@ import pytest
 
 from sunder.history.generator import SECOND
 from sunder.machine.draws import Draws
+from sunder.nemeses.cues import Casting, Recall, Rest, Stream, Turn
 from sunder.nemeses.fault import (
     FAMILIES,
     Disruption,
@@ -20,7 +21,7 @@ from sunder.nemeses.fault import (
 )
 from sunder.nemeses.harm import Harm
 from sunder.nemeses.plan import Scope, plan_parts
-from sunder.nemeses.plays import Casting, PlayInjections, Recall, Rest, Stream, Turn, estimate_play_ns
+from sunder.nemeses.plays import PlayInjections, estimate_play_ns
 from sunder.nemeses.target import nodes_in
 
 NODES, PERIODS = ("n1", "n2", "n3", "n4", "n5"), (2 * SECOND, 20 * SECOND)

@@ -12,7 +12,7 @@ from sunder.harness.core.spec.inspector import Inspector
 from sunder.harness.core.spec.test import Test
 from sunder.history.op import Op
 from sunder.history.own_keys import FIRST_PLAYED
-from sunder.nemeses.plays import Casting
+from sunder.nemeses.cues import Casting
 from sunder.workloads.workload import Workload
 
 FIRST_KEYS, KEYS_PER_PLAY = 40, 5

@@ -12,10 +12,10 @@ from sunder.harness.core.rounds.clients import Clients
 from sunder.harness.core.rounds.round import Round
 from sunder.harness.core.session import Session
 from sunder.history.generator import NEVER, SECOND, TICK_NS, Context, wait_until
+from sunder.nemeses.cues import Backlog, Casting, Cue, CuedFault, Recall, Rest, Silence, Stream, Turn
 from sunder.nemeses.draw import choose, shuffle_items
 from sunder.nemeses.fault import STARTS
 from sunder.nemeses.harm import Harm
-from sunder.nemeses.plays import Backlog, Casting, Cue, CuedFault, Recall, Rest, Silence, Stream, Turn
 from sunder.nemeses.target import nodes_in
 
 from .cast import Cast, PlayedKey, PlayedKeys

@@ -11,7 +11,7 @@ from sunder.harness.config.configuration import resolve
 from sunder.harness.config.objects import make_test
 from sunder.harness.core.kinds.plays import Plays
 from sunder.history.own_keys import is_own_key
-from sunder.nemeses.plays import Casting
+from sunder.nemeses.cues import Casting
 from sunder.nemeses.schedule import Schedule
 from sunder.timeline.episodes import timeline_of
 from sunder.timeline.observations import find_primaries
